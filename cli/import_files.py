@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from node.access_log.intake import (
+from node.formats.xlsx import WorkbookError, is_workbook, visible_files, whole_sheets
+from node.hospital.access_log.ingest import (
     FormError,
     HeaderError,
 )
-from node.workbooks import WorkbookError, is_workbook, visible_files, whole_sheets
 
 _GZIP = b"\x1f\x8b"
 

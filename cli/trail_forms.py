@@ -27,7 +27,7 @@ from cli.lookup import actor_of, whom_to_ask
 from cli.options import with_options
 from cli.summary import Summary
 from cli.times import SINCE, UP_TO
-from node.fhir.trail import bundle
+from node.formats.fhir.audit_event import bundle
 
 
 class ShownLine(TrailLine, kw_only=True):

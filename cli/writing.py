@@ -78,7 +78,7 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
 
     def summary() -> Summary:
         # Imported late: only a terminal gets it.
-        from cli.call_sentences import summary_of_call
+        from cli.transaction_summaries import summary_of_call
 
         return summary_of_call(session, committed, things)
 

@@ -1,1 +1,8 @@
-"""A hospital's node: contracts, their execution, the network, the vault, the API, and the runtime that wires them."""
+"""A hospital's node. Each package imports only those below it.
+
+* ``runtime`` starts a process and wires its components.
+* ``servers`` has the HTTP API, the FHIR gateway and the token socket.
+* ``hospital`` is what one member keeps and does off the ledger.
+* ``ledger`` is what all members run alike.
+* ``formats`` parses and analyses clinical files.
+"""

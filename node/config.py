@@ -99,7 +99,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     ``roles`` maps the provider's roles to roles on the ledger. ``new_people_per_day`` and ``reads_per_hour`` (of
     one person) are the thresholds of alarms. With ``names``, the staff list gets each person's name from their token.
 
-    ``preset`` names one of ``node.logins.presets``. ``audience``, ``role_claim``, ``person_claim``,
+    ``preset`` names one of ``node.hospital.sso.presets``. ``audience``, ``role_claim``, ``person_claim``,
     ``token_minutes``, ``scopes``, ``scope`` and ``parameters`` replace its parts, unless they have their default.
 
     With a ``client_id`` at the provider, the gateway serves the pages for staff, and asks for ``scope``. A page locks

@@ -7,8 +7,8 @@ from typing import Any
 from unittest.mock import MagicMock
 
 from caretrace.protocol.refusals import AT_THE_NODE
-from node.api.app import create_app
-from node.logins.routes import create_own_app
+from node.servers.api.app import create_app
+from node.servers.token_socket.routes import create_own_app
 
 Json = dict[str, Any]
 

@@ -1,9 +1,9 @@
-"""Writes node/fhir/r4_elements.json, the elements of every FHIR R4 type, from HL7's published definitions.
+"""Writes node/formats/fhir/r4_elements.json, the elements of every FHIR R4 type, from HL7's published definitions.
 
     python scripts/make_fhir_elements.py FOLDER
 
 FOLDER holds ``profiles-types.json``, ``profiles-resources.json`` and ``valuesets.json`` of FHIR 4.0.1, as the one of
-``make_fhir_types.py`` does. ``node/fhir/elements.py`` reads what this writes.
+``make_fhir_types.py`` does. ``node/formats/fhir/elements.py`` reads what this writes.
 """
 
 import json
@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-TARGET = Path(__file__).resolve().parent.parent / "node" / "fhir" / "r4_elements.json"
+TARGET = Path(__file__).resolve().parent.parent / "node" / "formats" / "fhir" / "r4_elements.json"
 # Ids, and the addresses of extensions, have types of FHIRPath.
 SYSTEM_TYPE = "http://hl7.org/fhirpath/System."
 

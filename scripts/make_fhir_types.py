@@ -1,10 +1,10 @@
-"""Writes node/fhir/r4_types.json from HL7's published definitions of FHIR R4.
+"""Writes node/formats/fhir/r4_types.json from HL7's published definitions of FHIR R4.
 
     python scripts/make_fhir_types.py FOLDER
 
 FOLDER holds ``search-parameters.json`` and ``profiles-resources.json`` of FHIR 4.0.1. The npm package
-@medplum/definitions has them in ``dist/fhir/r4``. HL7 publishes FHIR under CC0. ``node/fhir/elements.py`` reads what
-this writes.
+@medplum/definitions has them in ``dist/fhir/r4``. HL7 publishes FHIR under CC0. ``node/formats/fhir/elements.py`` reads
+what this writes.
 """
 
 import json
@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-TARGET = Path(__file__).resolve().parent.parent / "node" / "fhir" / "r4_types.json"
+TARGET = Path(__file__).resolve().parent.parent / "node" / "formats" / "fhir" / "r4_types.json"
 DATES = {"date", "dateTime", "instant", "Period", "Timing"}
 # FHIR's mapping to "who, what, when": when it happened, began or is to happen comes before when it was written down.
 HAPPENED = {"FiveWs.done[x]", "FiveWs.init", "FiveWs.planned", "FiveWs.context"}

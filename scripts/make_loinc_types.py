@@ -1,10 +1,10 @@
-"""Writes node/fhir/loinc_types.json from the LOINC codes of reports that HL7 publishes with FHIR R4.
+"""Writes node/formats/analysis/loinc_types.json from the LOINC codes of reports that HL7 publishes with FHIR R4.
 
     python scripts/make_loinc_types.py FOLDER
 
 FOLDER holds ``valuesets.json`` of FHIR 4.0.1. The npm package @medplum/definitions has it in ``dist/fhir/r4``.
 LOINC's own table of classes needs an account, so a code's category is read from the name that LOINC gives it.
-``node/fhir/classification.py`` reads what this writes.
+``node/formats/analysis/classification.py`` reads what this writes.
 """
 
 import json
@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from textwrap import wrap
 
-TARGET = Path(__file__).resolve().parent.parent / "node" / "fhir" / "loinc_types.json"
+TARGET = Path(__file__).resolve().parent.parent / "node" / "formats" / "analysis" / "loinc_types.json"
 REPORTS = "c80-doc-typecodes"
 # LOINC names an imaging study by its method, and a genetic analysis by that word.
 NAMES = {

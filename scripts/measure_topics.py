@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import NamedTuple, NoReturn
 from xml.etree import ElementTree as ET
 
-from node.fhir.classification import classify
+from node.formats.analysis.classification import classify
 
 NAMES_MAX = 100
 """How many names of one list count, so that a long list of rare names does not decide the result."""

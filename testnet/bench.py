@@ -37,6 +37,7 @@ from cli.options import protocol as protocol_option
 from cli.summary import Mark
 from testnet.cluster import Cluster, NodePlace, taking_down_when_ended
 from testnet.commands import close_network, open_network
+from testnet.gateway_bench import CASES, DISTANT, MainJob, report_lines
 from testnet.machine import (
     Machine,
     cpu_seconds,
@@ -45,7 +46,6 @@ from testnet.machine import (
     memory_mib,
     verify_rate,
 )
-from testnet.main_job import CASES, DISTANT, MainJob, report_lines
 from testnet.population import (
     Population,
     add_records,

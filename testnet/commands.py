@@ -709,7 +709,7 @@ def cheat(name: str, folder: Path) -> Answer:
     known = {each.evidence for each in _evidence(witness, name)}
     stop_node(place)
     # Imported late: it loads libp2p.
-    from testnet.dishonesty import vote_twice
+    from testnet.byzantine import vote_twice
 
     new: list[Evidence] = []
     for _ in range(_ATTEMPTS):  # On a busy network the height may be decided before the votes arrive.

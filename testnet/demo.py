@@ -25,7 +25,7 @@ from caretrace.protocol.transaction import decode_transaction
 from caretrace.protocol.versions import RELEASED
 from cli.command import Answer, Verb
 from cli.commands.record.record_import import BundleError, PatientBundle, Resource, read_folder
-from node.fhir.facts import with_records
+from node.formats.analysis.identity_keys import with_records
 from testnet.cluster import Cluster, Stage, expect, kill_node, taking_down_when_ended
 from testnet.commands import close_network, open_network, open_tour
 from testnet.people import prepare_test_people

@@ -11,8 +11,8 @@ from contextlib import closing
 import trio
 from fastapi import FastAPI, Request, Response
 
-from node.api.replies import FHIR_MEDIA_TYPE
-from node.api.server import listen_tcp, serve
+from node.servers.api.responses import FHIR_MEDIA_TYPE
+from node.servers.api.server import listen_tcp, serve
 
 
 def create_app(database: sqlite3.Connection) -> FastAPI:

@@ -8,7 +8,7 @@ from cli.commands.ledger import verify_folder
 from testnet.cluster import Cluster, ClusterError, NodePlace, stop_node
 
 if TYPE_CHECKING:
-    from testnet.dishonesty import Tampering
+    from testnet.byzantine import Tampering
 
 
 def tamper_with(cluster: Cluster, place: NodePlace) -> "tuple[Tampering, LedgerDamage]":
@@ -18,7 +18,7 @@ def tamper_with(cluster: Cluster, place: NodePlace) -> "tuple[Tampering, LedgerD
         ClusterError: the ledger has no transaction, or the verification has found nothing.
     """
     # Imported late: it loads the contracts and LevelDB.
-    from testnet.dishonesty import deny_newest
+    from testnet.byzantine import deny_newest
 
     stop_node(place)
     data, genesis = place.home / "data", cluster.folder / "genesis.json"

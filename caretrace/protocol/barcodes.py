@@ -287,7 +287,7 @@ def _escaped_in_epc(text: str) -> str:
 
 # --- Scanned text -----------------------------------------------------------------------------------------------------
 # A scanner or its computer may have changed the text. Callers must compare guesses with the ledger, as
-# ``node.api.product`` does.
+# ``node.servers.api.product`` does.
 
 
 Fault = Literal["scan.separators", "scan.caps_lock", "scan.letter_case", "scan.keyboard"]

@@ -22,7 +22,7 @@ Arguments = TypeVar("Arguments", bound=Value)
 
 
 class Method(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """The properties of a call. Its rule is in ``node/contracts``.
+    """The properties of a call. Its rule is in ``node/ledger/contracts``.
 
     Attributes:
         name: how transactions name it, such as ``consent.revoke``.

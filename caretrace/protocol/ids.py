@@ -1,7 +1,7 @@
 """The register of things: every kind of thing that the ledger names by a typed id, such as ``c-mfrg…``.
 
-The command line, the routes and the docs read it. ``THINGS`` in ``node/api/rights.py`` adds each kind's table in the
-state, and who may know of it.
+The command line, the routes and the docs read it. ``THINGS`` in ``node/servers/api/authorization.py`` adds each kind's
+table in the state, and who may know of it.
 """
 
 import re

@@ -1,8 +1,8 @@
 """Calls and events about research, and the meaning of their terms: which studies a patient's research rule permits.
 
-The meaning is here, not in ``node.contracts.study``, because the ledger cannot read a sealed rule. The patient's wallet
-and hospital compare it with studies themselves, and must get the same result as the ledger does for a public rule.
-A wallet may not import ``node.contracts``.
+The meaning is here, not in ``node.ledger.contracts.study``, because the ledger cannot read a sealed rule. The patient's
+wallet and hospital compare it with studies themselves, and must get the same result as the ledger does for a public
+rule. A wallet may not import ``node.ledger.contracts``.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """A signed call: its encoding, its identifiers, and the checks that need no state (docs/spec/transaction.md).
 
 The arguments of each call are a closed struct in the file of its subject. They never change after their release: a
-new form of a call has a new name (``consent.grant/2``). The rules are in ``node/contracts``.
+new form of a call has a new name (``consent.grant/2``). The rules are in ``node/ledger/contracts``.
 
 The last section has the keys under which the state remembers recent transactions.
 """

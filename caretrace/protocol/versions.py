@@ -1,7 +1,7 @@
 """Protocol versions: the number of the rules that a block follows, and which of them this program knows.
 
 The state has the version in force. Members vote for the next one with ``members.Upgrade``. ``Header.version`` stops at
-``FORM``, except in the empty first block of a version (``node.contracts.protocol``).
+``FORM``, except in the empty first block of a version (``node.ledger.contracts.protocol``).
 """
 
 import re

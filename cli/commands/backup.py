@@ -25,17 +25,17 @@ from cli.progress import Progress
 from cli.session import home_of
 from cli.summary import Mark, counted, size
 from cli.times import AGO
-from node.backup import mirror
-from node.backup.backups import CreatedBackup, open_records
-from node.backup.backups import create as create_set
-from node.backup.backups import verify as verify_sets
-from node.backup.sealing import create_key, load_key, parse_recipient
-from node.backup.sets import BackupError, Backups, write_note
 from node.config import BucketSettings, Config, ConfigError, Home, load_config
-from node.vault.errors import VaultError
+from node.hospital.backup import mirror
+from node.hospital.backup.backups import CreatedBackup, open_records
+from node.hospital.backup.backups import create as create_set
+from node.hospital.backup.backups import verify as verify_sets
+from node.hospital.backup.encryption import create_key, load_key, parse_recipient
+from node.hospital.backup.sets import BackupError, Backups, write_note
+from node.hospital.vault.errors import VaultError
 
 if TYPE_CHECKING:
-    from node.vault.bucket import Bucket
+    from node.hospital.vault.bucket import Bucket
 
 # --- Backups and restoration ------------------------------------------------------------------------------------------
 

@@ -38,8 +38,6 @@ from cli.options import reading
 from cli.running import check_membership, last_ending
 from cli.session import home_of_node
 from cli.summary import Mark, counted
-from node.access_log.intake import SOURCES
-from node.access_log.lines import GAP_CAUSES, Sources, SourceState
 from node.config import (
     ENVIRONMENT_PREFIX,
     BucketSettings,
@@ -51,12 +49,14 @@ from node.config import (
     load_config,
     parse_multiaddr,
 )
-from node.mail.messages import MailError, MailServer
+from node.hospital.access_log.entries import GAP_CAUSES, Sources, SourceState
+from node.hospital.access_log.ingest import SOURCES
+from node.hospital.mail.messages import MailError, MailServer
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.folder import why_no_writes
+from node.hospital.vault.mounts import mounts_of, written_folders
+from node.hospital.vault.store_files import StoreFiles, StorePlace, is_unused, store_errors
 from node.proxy import Proxy, ProxyError, ProxyTargetError, Tunnel, proxy_of
-from node.vault.errors import VaultError
-from node.vault.folder import why_no_writes
-from node.vault.mounts import mounts_of, written_folders
-from node.vault.store_files import StoreFiles, StorePlace, is_unused, store_errors
 
 _FREE_BYTES_MIN = 1 << 30
 _FSYNC_MS_MAX = 50.0

@@ -36,7 +36,7 @@ from cli.founding.draft import (
     with_few,
 )
 from cli.founding.first_vote import start_founder
-from cli.founding.newcomer import HomeOptions, home_options, prepare
+from cli.founding.new_member import HomeOptions, home_options, prepare
 from cli.home import (
     card_beside,
     load_card,

@@ -23,7 +23,7 @@ from cli.founding.admission import await_invite
 from cli.founding.ceremony import join_founding
 from cli.founding.first_vote import start_founder
 from cli.founding.invitation import is_invitation, read_invitation
-from cli.founding.newcomer import HomeOptions, home_options, prepare
+from cli.founding.new_member import HomeOptions, home_options, prepare
 from cli.founding.spoken_words import card_words
 from cli.home import (
     as_owner,

@@ -19,7 +19,7 @@ from cli.layout import facts, printable
 from cli.options import reading, signing
 from cli.session import home_of_node
 from node.config import load_config
-from node.mail.messages import MailError, MailServer, Message, MessageRefusedError, parse_address, single_text
+from node.hospital.mail.messages import MailError, MailServer, Message, MessageRefusedError, parse_address, single_text
 
 _PAGE = "see docs/operating/mail.md"
 _who = click.option("--as", "who", metavar="NAME", help="Who gets the messages.  [the only key]")

@@ -37,7 +37,7 @@ from cli.command import Answer, Noun, read_input
 from cli.layout import facts, field_words, short
 from cli.lookup import find_evidence
 from cli.options import FILE, INPUT, any_case, reading
-from node.access_log.lines import LINE_PROOF, Line, LogMismatchError, check_line, entry_of, is_line_proof
+from node.hospital.access_log.entries import LINE_PROOF, Line, LogMismatchError, check_line, entry_of, is_line_proof
 
 _PERSON, _NAME = "PERSON", "NAME"
 _ID_BYTES = 32
@@ -100,7 +100,7 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answe
     the patient's hospital number, and no other line.
     """
     # Imported late: no other kind of receipt needs the access log.
-    from cli.own_log import AccessHistory, id_of, look_in
+    from cli.access_log import AccessHistory, id_of, look_in
 
     looks = AccessHistory(session, find_did(session, who), may_prompt=True)
     entries = looks.fetch({}, (), with_linked=False).entries

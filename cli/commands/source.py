@@ -47,10 +47,10 @@ from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import Mark, Summary, counted
 from node.config import SOURCE_SEARCHES, Config, Home, load_config
-from node.source.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
-from node.source.checks import check_emergency, check_file
-from node.source.ehr import Ehr, EhrError
-from node.source.patients import IdentityError, find_by_numbers, successor_of
+from node.hospital.ehr.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
+from node.hospital.ehr.checks import check_emergency, check_file
+from node.hospital.ehr.ehr import Ehr, EhrError
+from node.hospital.ehr.patients import IdentityError, find_by_numbers, successor_of
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
@@ -108,7 +108,7 @@ def key(session: Session) -> Answer:
 
 def source_keys(home: Home) -> tuple[dict[str, Any], str]:
     """Return the node's public keys for the EHR, and the files that had to be created."""
-    from node.source.smart import create_keys, load_keys, public_keys
+    from node.hospital.ehr.smart import create_keys, load_keys, public_keys
 
     path = home.source_key_file
     with as_owner(home.path):

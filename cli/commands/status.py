@@ -108,7 +108,7 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
 def _last_backup(session: Session) -> str:
     """Say when the last backup was made, if this user can read the node's home. A missing backup is a duty."""
     # Imported late: only a terminal gets it.
-    from node.backup.sets import read_note
+    from node.hospital.backup.sets import read_note
 
     try:
         made_ms = read_note(home_of_node(session)).made_ms

@@ -12,7 +12,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.protocol.invite import load_invite
 from cli.founding.invitation import Invitation
 from cli.founding.meeting import Consent, Hello, News, Numbers, Terms, compare_words, meeting_of, stopped
-from cli.founding.newcomer import Newcomer
+from cli.founding.new_member import Newcomer
 from cli.founding.spoken_words import NUMBER_BYTES, promise_of, words_of
 from cli.home import Card
 from cli.questions import say

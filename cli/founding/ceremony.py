@@ -27,7 +27,7 @@ from cli.founding.meeting import (
     meeting_of,
     stopped,
 )
-from cli.founding.newcomer import Newcomer
+from cli.founding.new_member import Newcomer
 from cli.founding.spoken_words import NUMBER_BYTES, promise_of, words_of
 from cli.home import Card, as_owner
 from cli.questions import ask_until_valid, say

@@ -23,7 +23,7 @@ from caretrace.protocol.transaction import sign_body
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import Answer
 from cli.founding.meeting import Founded
-from cli.founding.newcomer import Newcomer, await_readiness, session_with
+from cli.founding.new_member import Newcomer, await_readiness, session_with
 from cli.home import load_genesis
 from cli.questions import say
 from cli.summary import Mark, Summary, counted

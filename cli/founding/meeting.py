@@ -81,7 +81,7 @@ _DECODER = msgspec.msgpack.Decoder(Message)
 
 
 class Lines(Protocol):
-    """What ``node.runtime.founding_lines.Lines`` offers, which commands load only when they need it."""
+    """What ``node.runtime.founding_connections.Lines`` offers, which commands load only when they need it."""
 
     def listen(self, addresses: Sequence[str]) -> None:
         """Accept callers who know the secret."""
@@ -188,7 +188,7 @@ class Meeting:
 def meeting_of(node_seed: bytes, secret: bytes) -> Iterator[Meeting]:
     """Hold a meeting. If this side fails, the others learn why."""
     # Imported late, by name: it loads libp2p, which takes a second that no other command should spend.
-    with import_module("node.runtime.founding_lines").Lines(node_seed, secret) as lines:
+    with import_module("node.runtime.founding_connections").Lines(node_seed, secret) as lines:
         meeting = Meeting(lines)
         try:
             yield meeting

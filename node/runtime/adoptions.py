@@ -20,47 +20,47 @@ from caretrace.keys.did import is_did
 from caretrace.keys.keyfile import public_key
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.receipt import verify_receipt
-from node.access_log.lines import Seal, verify_seal
-from node.access_log.login_journal import opened_line, seal_journals
-from node.access_log.seals import OwnLog
-from node.backup.sets import OLD_KEY_FILE, TRADE, move_restored_log
 from node.config import Home
-from node.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
-from node.contracts.own_log import SEALS
-from node.contracts.record_state import load_holders, load_versions, own_holders
-from node.mail.mailer import MailStore
-from node.member.followers import Follower
-from node.member.threads import in_thread
-from node.messages.store import forget_in
-from node.people.forgetting import PatientData
-from node.people.key_boxes import KeyBoxStore
-from node.people.other_files import adopt_relations
-from node.people.patient_names import PatientNames, PatientNumbers, SearchNotes
-from node.people.staff import StaffError
-from node.people.unclaimed import adopt_desk_notes
-from node.records.access import adopt_release
-from node.records.classification import DeniedTopics
-from node.records.deposits import adopt_withdrawal, copy_withdrawal
-from node.records.held_records import load_links
-from node.records.labels import CHAIN_LENGTH_MAX
-from node.records.misfiled import link_by_facts
-from node.records.registrations import current_id, owed_in
-from node.records.search_index import request_indexing
-from node.source.former_copies import adopt_source
-from node.vault.data_keys import DataKeys
-from node.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
-from node.vault.folder import Folder
-from node.vault.line_files import APPENDING
-from node.vault.small_files import move_restored_files
-from node.vault.store import Store
-from node.vault.store_files import StorePlace
-from node.vault.vault import Vault
-from node.views.people import all_patients
-from node.views.rendering import chain
+from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.entries import Seal, verify_seal
+from node.hospital.access_log.login_journal import opened_line, seal_journals
+from node.hospital.backup.sets import OLD_KEY_FILE, TRADE, move_restored_log
+from node.hospital.ehr.former_copies import adopt_source
+from node.hospital.mail.mailer import MailStore
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower
+from node.hospital.messages.store import forget_in
+from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.linked_charts import adopt_relations
+from node.hospital.people.patient_erasure import PatientData
+from node.hospital.people.patient_index import PatientNames, PatientNumbers, SearchNotes
+from node.hospital.people.staff import StaffError
+from node.hospital.people.unclaimed import adopt_desk_notes
+from node.hospital.records.access import adopt_release
+from node.hospital.records.classification import DeniedTopics
+from node.hospital.records.held_records import load_links
+from node.hospital.records.labels import CHAIN_LENGTH_MAX
+from node.hospital.records.misfiled import link_by_facts
+from node.hospital.records.registrations import current_id, owed_in
+from node.hospital.records.search_index import request_indexing
+from node.hospital.records.uploads import adopt_withdrawal, copy_withdrawal
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
+from node.hospital.vault.folder import Folder
+from node.hospital.vault.line_files import APPENDING
+from node.hospital.vault.small_files import move_restored_files
+from node.hospital.vault.store import Store
+from node.hospital.vault.store_files import StorePlace
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
+from node.ledger.contracts.log_checkpoints import SEALS
+from node.ledger.contracts.record_state import load_holders, load_versions, own_holders
+from node.ledger.views.people import all_patients
+from node.ledger.views.rendering import chain
 from storage.sqlite import FileDamagedError
 
 if TYPE_CHECKING:
-    from node.runtime.parts import Parts
+    from node.runtime.wiring import Parts
 
 LOOK_EVERY_S = 30.0
 _KEY_OF_LOGIN = re.compile(r"\A[0-9a-f]{64}\Z")

@@ -9,17 +9,17 @@ from pathlib import Path
 import trio
 from typing_extensions import override
 
-from node.access_log.login_journal import seal_journals, unseal_journals
-from node.access_log.seals import OwnLog
 from node.config import Home
-from node.mail.mailer import MailStore
-from node.member.context import MemberContext
-from node.member.custodian import Custodian
-from node.member.followers import Follower
-from node.member.threads import in_thread
-from node.people.key_boxes import KeyBoxStore
-from node.vault.errors import VaultError
-from node.vault.store import Store
+from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.login_journal import seal_journals, unseal_journals
+from node.hospital.mail.mailer import MailStore
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Custodian
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower
+from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.store import Store
 
 PAUSE_S = 0.05
 """Between two steps, so that new lines and readers get the file."""

@@ -19,16 +19,16 @@ from starlette.types import ASGIApp
 from caretrace.hosts import is_loopback
 from caretrace.keys.certificates import CertificateError
 from caretrace.keys.server_certificate import ServerCertificate
-from node.api.proxies import BehindProxies
-from node.api.server import ListenError, listen_tcp, serve
 from node.config import ConfigError
-from node.gateway.app import create_gateway
-from node.gateway.atna import Spool, Syslog
-from node.gateway.consent import Drafts
-from node.gateway.reports import report_regularly
-from node.gateway.token_socket import TokenSocket
-from node.member.threads import share_interpreter
+from node.hospital.member.threads import share_interpreter
 from node.runtime.logs import set_up_logs
+from node.servers.api.proxies import BehindProxies
+from node.servers.api.server import ListenError, listen_tcp, serve
+from node.servers.gateway.app import create_gateway
+from node.servers.gateway.atna import Spool, Syslog
+from node.servers.gateway.consent import Drafts
+from node.servers.gateway.reports import report_regularly
+from node.servers.gateway.token_socket import TokenSocket
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus

@@ -1,4 +1,4 @@
-"""Looks for everything that a home has lost apart from records, which ``node.records.sampling`` looks for.
+"""Looks for everything that a home has lost apart from records, which ``node.hospital.records.scrubbing`` looks for.
 
 It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all files and all
 rows of the store.
@@ -15,21 +15,21 @@ from typing import TypeVar
 
 import trio
 
-from node.access_log.files import month_of
-from node.access_log.login_journal import is_intact
 from node.config import Home
-from node.member.threads import in_thread
-from node.people.key_boxes import KeyBoxStore
-from node.people.patient_names import SearchNotes
-from node.runtime.parts import Parts, wall_ms
+from node.hospital.access_log.databases import month_of
+from node.hospital.access_log.login_journal import is_intact
+from node.hospital.member.threads import in_thread
+from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.patient_index import SearchNotes
+from node.hospital.supply_chain.lost_goods import LostGoods
+from node.hospital.vault.errors import DataKeyDamagedError, VaultError
+from node.hospital.vault.inventory import Inventory, Loss, restore_advice
+from node.hospital.vault.line_files import read_lines
+from node.hospital.vault.mounts import written_folders
+from node.hospital.vault.rows import BLOB, INDEX, RECORD, tags_of
+from node.hospital.vault.store import ROWS_AT_ONCE
 from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
-from node.supply_chain.lost_goods import LostGoods
-from node.vault.errors import DataKeyDamagedError, VaultError
-from node.vault.inventory import Inventory, Loss, restore_advice
-from node.vault.line_files import read_lines
-from node.vault.mounts import written_folders
-from node.vault.rows import BLOB, INDEX, RECORD, tags_of
-from node.vault.store import ROWS_AT_ONCE
+from node.runtime.wiring import Parts, wall_ms
 
 log = logging.getLogger("caretrace.custody")
 

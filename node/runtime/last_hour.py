@@ -11,9 +11,9 @@ from typing_extensions import override
 from caretrace.answers.network import LastHour, NetworkEvent, Sample
 from caretrace.protocol.block import OUTCOME, Event
 from caretrace.protocol.members import EquivocationProven, ProposalEnded, ProposalMade, ProposalVoted
-from node.member.context import MemberContext
-from node.member.followers import SingleJob
-from node.replication.chain import NewBlock
+from node.hospital.member.context import MemberContext
+from node.hospital.member.workers import SingleJob
+from node.ledger.replication.chain import NewBlock
 
 HOUR_MS = 3_600_000
 INTERVAL_MS = 10_000

@@ -19,9 +19,9 @@ from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.transaction import Transaction
 from node.config import Home
-from node.contracts.members import genesis_state
-from node.contracts.protocol import scheduled_upgrade
-from node.execution.transition import Execution, execute_block, trail_of
+from node.ledger.contracts.members import genesis_state
+from node.ledger.contracts.protocol import scheduled_upgrade
+from node.ledger.execution.transition import Execution, execute_block, trail_of
 from storage import integrity
 from storage.database import STATE, Database, DatabaseCorruptError, DatabaseError, opened_copy
 from storage.files import (

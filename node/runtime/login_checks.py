@@ -1,6 +1,6 @@
 """The checks of logins behind ``caretrace doctor`` and ``caretrace login test``. They need no running node.
 
-It must not import ``parts`` or ``node.api``: they load the rest of a node.
+It must not import ``parts`` or ``node.servers.api``: they load the rest of a node.
 """
 
 import dataclasses
@@ -16,11 +16,9 @@ import trio
 from msgspec.structs import replace
 
 from node.config import Config, ConfigError, GatewaySettings, Home
-from node.logins.messages import grants
-from node.logins.openid_client import BACK, SIGNED_OUT, TEST_STATE, Attempt, OpenIdClient, Tokens
-from node.logins.presets import PRESETS, pages_settings, people_rules
-from node.logins.programs import load_programs
-from node.logins.provider import (
+from node.hospital.sso.openid_client import BACK, SIGNED_OUT, TEST_STATE, Attempt, OpenIdClient, Tokens
+from node.hospital.sso.presets import PRESETS, pages_settings, people_rules
+from node.hospital.sso.provider import (
     KnownProvider,
     OtherIssuerError,
     Proof,
@@ -30,8 +28,10 @@ from node.logins.provider import (
     provider_of,
     rules_for,
 )
-from node.logins.socket_folder import missing_socket_folder
-from node.logins.tokens import (
+from node.hospital.sso.schemas import grants
+from node.hospital.sso.service_clients import load_programs
+from node.hospital.sso.socket_folder import missing_socket_folder
+from node.hospital.sso.tokens import (
     BY_PERSON,
     FRESH_LOGIN_S,
     LEEWAY_S,

@@ -15,8 +15,8 @@ import trio
 from caretrace.keys.certificates import CertificateError, first_end_s, read_certificates
 from caretrace.keys.server_certificate import ServerCertificate
 from node.config import BucketSettings, Config, Home
-from node.logins.messages import REPORT_EVERY_S, GatewayReport
-from node.views.rendering import show_time_ms
+from node.hospital.sso.schemas import REPORT_EVERY_S, GatewayReport
+from node.ledger.views.rendering import show_time_ms
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.runtime")
@@ -98,7 +98,7 @@ class LoginWatch:
 
     async def _ask_provider(self) -> None:
         # Imported late: only nodes with a provider need the library that reads its keys.
-        from node.logins.provider import ProviderError, provider_of
+        from node.hospital.sso.provider import ProviderError, provider_of
 
         settings, problem = self._config.gateway, ""
         try:

@@ -5,9 +5,9 @@ from contextlib import suppress
 
 import trio
 
-from node.member.threads import in_thread
-from node.vault.errors import VaultError
-from node.vault.store import Store
+from node.hospital.member.threads import in_thread
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.store import Store
 
 log = logging.getLogger("caretrace.custody")
 

@@ -16,23 +16,23 @@ from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import PrivateFileError, read_private
 from node.config import BucketSettings, Config, ConfigError, Home, load_config
-from node.member.custodian import Custodian
-from node.records.registrations import OWED
+from node.hospital.member.custodian import Custodian
+from node.hospital.records.registrations import OWED
+from node.hospital.vault.errors import VaultError, VaultUnreachableError
+from node.hospital.vault.folder import BlobFolder
+from node.hospital.vault.marked_bucket import MarkedBucket
+from node.hospital.vault.migration import unpack
+from node.hospital.vault.mounts import MountedFolder, mounts_of
+from node.hospital.vault.rows import DATABASE
+from node.hospital.vault.store import Store
+from node.hospital.vault.store_files import STORE, StorePlace
+from node.hospital.vault.vault import Vault
 from node.runtime.at_rest import decrypt_home, needs_keys
 from node.runtime.supervision import locked
-from node.vault.errors import VaultError, VaultUnreachableError
-from node.vault.folder import BlobFolder
-from node.vault.marked_bucket import MarkedBucket
-from node.vault.migration import unpack
-from node.vault.mounts import MountedFolder, mounts_of
-from node.vault.rows import DATABASE
-from node.vault.store import Store
-from node.vault.store_files import STORE, StorePlace
-from node.vault.vault import Vault
 from storage.files import rename_durably, sync_folder
 
 if TYPE_CHECKING:
-    from node.vault.bucket import Bucket
+    from node.hospital.vault.bucket import Bucket
 
 __all__ = ["VaultError", "needs_keys", "open_bucket", "open_store", "open_vault", "unpack_store"]
 
@@ -128,7 +128,7 @@ def open_bucket(home: Home, settings: BucketSettings, environment: Mapping[str, 
         ConfigError: as for ``open_vault``.
     """
     # Imported late: only nodes with such a vault need it.
-    from node.vault.bucket import Bucket, BucketPlace, Credentials
+    from node.hospital.vault.bucket import Bucket, BucketPlace, Credentials
 
     bucket, _, prefix = settings.url.removeprefix("s3://").partition("/")
     endpoint = _endpoint(settings, environment)

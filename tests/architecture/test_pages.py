@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from cli.main import COMMANDS, caretrace
-from node.replication.wire import HEADS_TOPIC, TRANSACTIONS_TOPIC
+from node.ledger.replication.wire import HEADS_TOPIC, TRANSACTIONS_TOPIC
 from tests.support.source_tree import PACKAGES, ROOT, files, shown, syntax_of
 
 LINK = re.compile(r"\]\(([^)\s]+)\)")

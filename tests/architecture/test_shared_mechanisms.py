@@ -6,7 +6,12 @@ import pytest
 
 from tests.support.source_tree import ROOT, python_files
 
-BELOW_THE_FEATURES = ("node/member/followers.py", "node/member/peer_service.py", "node/network/", "node/replication/")
+BELOW_THE_FEATURES = (
+    "node/hospital/member/workers.py",
+    "node/hospital/member/peer_service.py",
+    "node/ledger/network/",
+    "node/ledger/replication/",
+)
 
 
 @pytest.mark.parametrize(
@@ -16,26 +21,28 @@ BELOW_THE_FEATURES = ("node/member/followers.py", "node/member/peer_service.py",
             # A loop that waits for an event, and then replaces it.
             r"(?s)while True:(?:(?!\n    (?:async )?def ).)*?trio\.Event\(\)",
             # The gateway is another process, and follows no ledger.
-            {"node/gateway/atna.py"},
+            {"node/servers/gateway/atna.py"},
             id="a wake-up loop: use a Follower",
         ),
         pytest.param(
             r"while True:\s+await trio\.sleep",
             # These watch the process, its disks and its duties. They owe no work.
             {
-                "node/gateway/atna.py",
+                "node/servers/gateway/atna.py",
                 "node/runtime/process.py",
                 "node/runtime/status.py",
                 "node/runtime/supervision.py",
             },
             id="a loop that polls: use a Follower",
         ),
-        pytest.param(r"urllib\.request|HTTPS?Connection", {"node/outbound.py"}, id="an HTTP client: use node.outbound"),
+        pytest.param(
+            r"urllib\.request|HTTPS?Connection", {"node/http_client.py"}, id="an HTTP client: use node.outbound"
+        ),
         pytest.param(r"peers\.request\(", set(), id="a request by hand: use a PeerService"),
         pytest.param(
             r"sqlite3\.connect\(",
             # Backups copy and check files of any kind.
-            {"node/backup/snapshots.py"},
+            {"node/hospital/backup/snapshots.py"},
             id="a file without a version: use a FileSchema",
         ),
     ],

@@ -32,7 +32,7 @@ def test_libp2p_can_still_use_the_http_clients_that_were_not_loaded() -> None:
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [
-        ("node.runtime.gateway", {"libp2p", "node.api.services"}),
+        ("node.runtime.gateway", {"libp2p", "node.hospital.services"}),
         ("node.runtime.login_checks", {"libp2p", "fastapi"}),
         ("node.runtime.ledger", {"libp2p", "trio"}),
     ],

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from caretrace.keys.did import parse_did
 from cli.commands import doctor
 from cli.commands.doctor import check_sources
-from node.access_log.lines import SourceState
 from node.config import parse_config
+from node.hospital.access_log.entries import SourceState
 from tests.support.ehr_events import MRN, audit_event
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import answer_of, caretrace

@@ -13,8 +13,8 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from cli.passphrases import Passphrases
-from node.vault.folder import Folder
-from node.vault.vault import Vault
+from node.hospital.vault.folder import Folder
+from node.hospital.vault.vault import Vault
 from tests.cli.test_homes_and_founding import founded
 from tests.support.homes_of_others import SERVICE, home_of_service, not_of_service, only_for_root
 from tests.support.lying_node import flipped

@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.protocol.versions import FOUNDING
-from node.access_log.formats import KINDS, read_fields
 from node.config import Home, parse_config
-from node.logins.provider import ProviderError, fetch
+from node.hospital.access_log.formats import KINDS, read_fields
+from node.hospital.sso.provider import ProviderError, fetch
 from node.runtime.login_checks import check_gateway
 from testnet.openid_provider import OpenIdProvider
 from tests.support.operated_nodes import operated

@@ -11,8 +11,8 @@ from caretrace.answers.consent import Consent
 from caretrace.protocol.codes import ACTIONS
 from caretrace.protocol.consent import Provision
 from cli.consent_text import CONSENT_COLUMNS, consent_row, consent_sentence
-from node.contracts.entries import ConsentEntry
-from node.contracts.policy import Request, decide
+from node.ledger.contracts.entries import ConsentEntry
+from node.ledger.contracts.policy import Request, decide
 from tests.support.json_views import show_provision
 
 WALLET = SimpleNamespace(shown=str)

@@ -17,11 +17,11 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
 from consensus.replica import LOG_LOST
-from node.backup.sets import read_note
 from node.config import Home, load_config
-from node.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, Proposals
+from node.hospital.backup.sets import read_note
+from node.hospital.vault.mounts import MARKER, mounts_of
+from node.ledger.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, Proposals
 from node.runtime.ledger import LEDGER_FOLDER, open_ledger
-from node.vault.mounts import MARKER, mounts_of
 from testnet.openid_provider import OpenIdProvider
 from tests.support.full_disk import refusing_writes
 from tests.support.homes_of_others import SERVICE, only_for_root

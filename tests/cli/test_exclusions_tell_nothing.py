@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from node.member.custodian import PeerUnreachableError
+from node.hospital.member.custodian import PeerUnreachableError
 from tests.support.live_node import DirectPeers
 from tests.support.operated_nodes import operated
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from cli.commands.record.record_import import BundleError, read_file
-from node.fhir.facts import facts_of
-from node.fhir.file_formats import resource_in_xml
+from node.formats.analysis.identity_keys import facts_of
+from node.formats.fhir.file_formats import resource_in_xml
 
 PATIENT = {"resourceType": "Patient", "id": "k-100", "name": [{"given": ["Ives"], "family": "Tännler"}]}
 HAY_FEVER = {"resourceType": "Condition", "subject": {"reference": "Patient/k-100"}, "code": {"text": "Heuschnüpfen"}}

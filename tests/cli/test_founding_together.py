@@ -18,7 +18,7 @@ from cli import questions
 from cli.founding import admission, ceremony, meeting
 from cli.founding.draft import Draft, draft_genesis, load_draft, sign_draft
 from cli.founding.invitation import Invitation, read_invitation
-from cli.founding.newcomer import HomeOptions, Newcomer, prepare
+from cli.founding.new_member import HomeOptions, Newcomer, prepare
 from cli.founding.spoken_words import WORDS, promise_of, words_of
 from cli.home import Card
 from node.config import parse_multiaddr

@@ -8,7 +8,7 @@ import pytest
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.record import RegisterRecord
-from node.contracts.entries import RECORDS
+from node.ledger.contracts.entries import RECORDS
 from tests.support.council import vote_out
 from tests.support.operated_nodes import Operated, operated
 from tests.support.small_ledger import Actor, service

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from node.records import filing
+from node.hospital.records import filing
 from tests.support.deliveries import CASES, Json, Play, hospital
 
-# Only FHIR has updates: tests/node/gateway plays these cases.
+# Only FHIR has updates: tests/node/servers/gateway plays these cases.
 IMPORTED = [name for name, case in CASES.items() if not any("put" in step for step in case["steps"])]
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from caretrace.keys.keyfile import create_key_file
 from caretrace.protocol.codec import typed_id
-from node.contracts.entries import MEMBERS
+from node.ledger.contracts.entries import MEMBERS
 from tests.support.council import card, organisation
 from tests.support.operated_nodes import Operated
 

@@ -3,7 +3,7 @@ import tracemalloc
 from pathlib import Path
 
 from cli.commands.record.record_import import read_file
-from node.fhir.facts import referred_first
+from node.formats.analysis.identity_keys import referred_first
 
 
 def test_reading_a_bundle_takes_at_most_three_times_its_size_in_memory(tmp_path: Path) -> None:

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.people.patient_names import PatientNumbers
-from node.records import misfiled
-from node.vault.errors import VaultFullError
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.records import misfiled
+from node.hospital.vault.errors import VaultFullError
 from tests.support.operated_nodes import Operated
 from tests.support.person_cases import CASES, SYSTEM, TUNDE, Step, link, person
 from tests.support.small_ledger import Actor

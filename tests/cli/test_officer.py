@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from node.access_log.lines import LIST, PROGRAM
-from node.access_log.officer import Patient, kind_of
-from node.access_log.officer_rules import place_of
-from node.access_log.seals import NamePolicy
-from node.fhir.people import Demographics
-from node.vault import store
+from node.formats.fhir.patient_matching import Demographics
+from node.hospital.access_log.anomaly_rules import place_of
+from node.hospital.access_log.checkpoints import NamePolicy
+from node.hospital.access_log.entries import LIST, PROGRAM
+from node.hospital.access_log.officer import Patient, kind_of
+from node.hospital.vault import store
 from tests.cli.conftest import enrol
 from tests.cli.test_one_list import LOOKS, link, log, seal
 from tests.support.operated_nodes import Operated, operated

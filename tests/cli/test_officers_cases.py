@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
-from node.access_log.officer import Inquiry
+from node.hospital.access_log.officer import Inquiry
 from tests.cli.test_logs_of_other_systems import HEADER, SETTINGS
 from tests.cli.test_officer import ask, text_of
 from tests.support.city_hospital import CityHospital

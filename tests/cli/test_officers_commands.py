@@ -11,7 +11,7 @@ import pytest
 
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from node.config import Home
-from node.contracts.members import OBJECTION_MS
+from node.ledger.contracts.members import OBJECTION_MS
 from tests.support.council import organisation
 from tests.support.live_node import sealing_secret
 from tests.support.operated_nodes import Operated, operated

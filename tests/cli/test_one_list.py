@@ -20,11 +20,11 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode
 from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.signatures import sign
-from cli import own_log as own_log_module
-from node.access_log.lines import LINE_PROOF, LIST, PROGRAM, Access, Line, pass_message
-from node.access_log.seals import NamePolicy
-from node.api import own_log as own_log_routes
-from node.people.patient_names import Cause
+from cli import access_log as own_log_module
+from node.hospital.access_log.checkpoints import NamePolicy
+from node.hospital.access_log.entries import LINE_PROOF, LIST, PROGRAM, Access, Line, pass_message
+from node.hospital.people.patient_index import Cause
+from node.servers.api import access_log as own_log_routes
 from tests.cli.conftest import enrol
 from tests.support.operated_nodes import Operated, operated
 from tests.support.patience import until

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.people.patient_names import DESK_SYSTEM
+from node.hospital.people.patient_index import DESK_SYSTEM
 from tests.cli.test_claiming_files import CHECKED, Desk
 from tests.support.operated_nodes import operated
 

@@ -7,10 +7,10 @@ import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
-from node.member.custodian import WithheldError
-from node.records.access import Gatekeeper, KeyRequest, KeysRequest
-from node.research import single_views
-from node.research.sealed_views import seal_signed
+from node.hospital.member.custodian import WithheldError
+from node.hospital.records.access import Gatekeeper, KeyRequest, KeysRequest
+from node.hospital.research import single_extracts
+from node.hospital.research.encrypted_extracts import seal_signed
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
@@ -143,7 +143,7 @@ def test_a_custodian_gives_a_study_no_key_whatever_the_researchers_node_asks(rea
 
 def test_a_view_that_the_custodian_has_not_signed_is_rejected(reading, monkeypatch):
     forged = service("south").seed
-    monkeypatch.setattr(single_views, "seal_signed", lambda reader, _, *rest: seal_signed(reader, forged, *rest))
+    monkeypatch.setattr(single_extracts, "seal_signed", lambda reader, _, *rest: seal_signed(reader, forged, *rest))
 
     assert reading.get(exit_code=6)["code"] == "signature.invalid"
     assert not reading.out.exists()

@@ -9,7 +9,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.members import KeysReplaced
 from node.config import Home
-from node.contracts.entries import MEMBERS, MemberEntry
+from node.ledger.contracts.entries import MEMBERS, MemberEntry
 from tests.support.council import organisation
 from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
 from tests.support.live_node import sealing_secret

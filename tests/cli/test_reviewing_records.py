@@ -14,7 +14,10 @@ def misfiled(network: Operated) -> str:
     path.write_text(json.dumps({"resourceType": "Observation", "effectiveDateTime": "2019-04-03"}))
     command = ("record", "add", str(path), "--patient", "pia", "--category", "document", "--node", "north")
     with pytest.MonkeyPatch.context() as patch:
-        for reader in ("cli.commands.record.record_import.resource_in_pieces", "node.records.filing.resource_in"):
+        for reader in (
+            "cli.commands.record.record_import.resource_in_pieces",
+            "node.hospital.records.filing.resource_in",
+        ):
             patch.setattr(reader, lambda _: None)
         return str(network.ask(*command)["record"])
 

@@ -14,10 +14,10 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import encode, parse_typed_id
 from caretrace.protocol.members import Appoint, Propose, VoteOn
 from caretrace.protocol.transaction import decode_transaction, derived_id
-from node.contracts.entries import MEMBERS
-from node.contracts.study import CHOICES, OPEN_STUDIES
-from node.member.custodian import PeerUnreachableError
-from node.research.study import load_file
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.research.study import load_file
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.study import CHOICES, OPEN_STUDIES
 from tests.support.council import organisation
 from tests.support.live_node import DirectPeers
 from tests.support.operated_nodes import Operated, operated
@@ -209,7 +209,7 @@ def test_a_node_cannot_supply_a_false_key_or_hide_a_study_from_a_patient_who_wit
             )
             assert research.do("pia", "south", f"study withdraw {research.study}", 6)["code"] == "receipt.invalid"
 
-    monkeypatch.setattr("node.api.study.load_file", lambda *about: replace(load_file(*about), studies=()))
+    monkeypatch.setattr("node.servers.api.study.load_file", lambda *about: replace(load_file(*about), studies=()))
     research.do("pia", "north", "consent research set --permission DS --disease MONDO:0004979")
 
     assert CHOICES.get(ledger.state, parse_did(research.dids["pia"]), 0).choice.lock_for(study) is not None

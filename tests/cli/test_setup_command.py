@@ -12,11 +12,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
 
 from caretrace.keys.server_certificate import ServerCertificate
-from cli.commands.setup import parts as setup_parts
+from cli.commands.setup import steps as setup_parts
 from cli.service import home_and_service
 from cli.settings_file import with_settings
-from node.logins.openid_client import OpenIdClient
-from node.logins.tokens import TokenError
+from node.hospital.sso.openid_client import OpenIdClient
+from node.hospital.sso.tokens import TokenError
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
 from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient
 from tests.support.mock_systemd import install_systemd

@@ -10,7 +10,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.config import Home, load_config
-from node.source.bulk import ExportError, ExportIndex
+from node.hospital.ehr.bulk import ExportError, ExportIndex
 from tests.support.ehr_town import FOR_SOUTH
 from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
 from tests.support.live_node import MemberNode

@@ -14,10 +14,10 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.study import SetResearchRule, add_names_clause
 from cli.commands.study import export as study_export
-from node.fhir.elements import faults_in
-from node.research import export_lines, export_parts, exports
-from node.research.loinc_map import LoincMap
-from node.vault import data_keys, own_seals
+from node.formats.fhir.elements import faults_in
+from node.hospital.research import export_lines, export_parts, exports
+from node.hospital.research.loinc_map import LoincMap
+from node.hospital.vault import data_keys, row_encryption
 from tests.support.cohorts import rule
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
@@ -577,7 +577,7 @@ def test_each_further_record_costs_its_custodian_one_decryption_with_its_own_key
     def opened():
         calls = []
         with monkeypatch.context() as patch:
-            for owner, name in ((own_seals, "open_at_rest"), (data_keys, "open_pointer")):
+            for owner, name in ((row_encryption, "open_at_rest"), (data_keys, "open_pointer")):
                 real = getattr(owner, name)
                 patch.setattr(owner, name, lambda *given, real=real: (real(*given), calls.append(real))[0])
             own.export()
@@ -591,7 +591,7 @@ def test_each_further_record_costs_its_custodian_one_decryption_with_its_own_key
 
 
 def test_an_export_has_every_patient_although_a_node_keeps_few_of_their_rules_open(own, monkeypatch):
-    monkeypatch.setattr("node.research.study.OPENED_MAX", 1)
+    monkeypatch.setattr("node.hospital.research.study.OPENED_MAX", 1)
 
     assert own.begin().export()["patients"] == len(own.patients)
     assert [len(own.network.nodes[name].matching._opened) for name in HOSPITALS] == [1, 1, 1]

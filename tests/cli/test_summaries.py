@@ -13,11 +13,11 @@ from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file
 from caretrace.protocol.transaction import METHODS
 from cli import layout
-from cli.call_sentences import NEGATIVES, SENTENCES
 from cli.command import Answer, text_of
 from cli.summary import Summary, when
-from node.backup.sets import write_note
+from cli.transaction_summaries import NEGATIVES, SENTENCES
 from node.config import Home
+from node.hospital.backup.sets import write_note
 from tests.support.council import organisation
 from tests.support.operated_nodes import Operated
 from tests.support.source_tree import ROOT

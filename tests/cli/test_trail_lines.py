@@ -6,7 +6,7 @@ from caretrace.client import trail_lines
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.people import AppointGuardian, Delegate
 from caretrace.protocol.study import SealedChoice, SetSealedRule, WithdrawSealed
-from node.views.trail import outcomes_of
+from node.ledger.views.trail import outcomes_of
 from tests.support.cohorts import Cohorts, rule
 from tests.support.glass import Glass
 from tests.support.json_views import audit

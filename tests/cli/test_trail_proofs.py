@@ -29,8 +29,8 @@ from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.trail import TRAIL_PROOF
 from caretrace.protocol.transaction import METHODS, decode_transaction, derived_id
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
-from node.access_log.lines import repeated_read
-from node.execution.transition import trail_of
+from node.hospital.access_log.entries import repeated_read
+from node.ledger.execution.transition import trail_of
 from storage.ledger import TrailPages
 from storage.snapshot import drop_lowest
 from tests.cli.conftest import enrol

@@ -8,9 +8,9 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.ids import IdKind
-from node.records.copies import Copies, FetchProgress
-from node.records.deposits import About
-from node.vault.errors import VaultFullError
+from node.hospital.records.copies import Copies, FetchProgress
+from node.hospital.records.uploads import About
+from node.hospital.vault.errors import VaultFullError
 from tests.support.hospitals import content_of
 from tests.support.operated_nodes import Operated
 from tests.support.provisions import provision

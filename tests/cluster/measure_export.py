@@ -23,8 +23,8 @@ import trio
 
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.study import SetSealedRule
-from node.records.deposits import About
-from node.research.export_parts import ExportParts
+from node.hospital.records.uploads import About
+from node.hospital.research.export_parts import ExportParts
 from storage import database, state
 from tests.support.cohorts import rule
 from tests.support.operated_nodes import operated

@@ -21,7 +21,7 @@ import requests
 
 from caretrace.client.http import Json
 from caretrace.protocol.record import REGISTERED_MAX
-from node.api.replies import StatedRecord
+from node.servers.api.responses import StatedRecord
 from tests.support.running_network import RunningNetwork, running_network
 
 TIMES = 3

@@ -11,7 +11,7 @@ from functools import partial
 
 import trio
 
-from node.network.peers import NetworkLimits
+from node.ledger.network.peers import NetworkLimits
 from tests.support.members import SERVICE, Member, Node, make_node, running, until
 
 PEERS = 499

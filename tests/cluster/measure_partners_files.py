@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 import trio
 
-from node.supply_chain.epcis.document import EpcisError, read_document
+from node.hospital.supply_chain.epcis.document import EpcisError, read_document
 from tests.support.captures import Partners
 
 SUFFIXES = (".xml", ".json", ".jsonld")

@@ -20,9 +20,9 @@ from typing import Any
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.product import SERIES_UNITS_MAX
-from node.supply_chain.epcis.document import read_event
-from node.supply_chain.epcis.model import event_id
-from node.supply_chain.epcis.store import EventStore, NewEvent
+from node.hospital.supply_chain.epcis.document import read_event
+from node.hospital.supply_chain.epcis.model import event_id
+from node.hospital.supply_chain.epcis.store import EventStore, NewEvent
 from tests.support.captures import ITEM, MADE
 from tests.support.partners import CONTEXT, document, object_event
 from tests.support.running_network import RunningNetwork, running_network, until

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 from caretrace.client.http import Json
 from caretrace.protocol.record import REGISTERED_MAX
-from node.api.replies import StatedRecord
+from node.servers.api.responses import StatedRecord
 from tests.cluster.measure_gateway import PATIENCE_S, Software, tell, timed
 from tests.support.running_network import RunningNetwork, running_network
 

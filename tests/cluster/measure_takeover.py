@@ -25,7 +25,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, Node
 from node.runtime.disk_proof import SILENT_S
 from testnet.cluster import Cluster, describe_gateway, gateway_pid, load_cluster, physician_token, stop_node
-from testnet.main_job import Chart, FhirClient, invented, new_charts
+from testnet.gateway_bench import Chart, FhirClient, invented, new_charts
 from tests.support.ceph import MountedImage, ceph, fence, run
 from tests.support.patience import PATIENCE_S, until
 

@@ -10,7 +10,7 @@ import pytest
 
 from caretrace.keys.private_file import write_private
 from node.config import multiaddr, parse_multiaddr
-from node.replication.intake import PENDING_ALWAYS_ALLOWED
+from node.ledger.replication.transaction_relay import PENDING_ALWAYS_ALLOWED
 from testnet.bench import _populate, workload
 from tests.cluster.measure_lines import GRANT, add_image, leave_behind, reading
 from tests.support.members import free_port

@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from caretrace.keys.encryption import decrypt_stream
-from node.logins.messages import CONTENT, EMERGENCIES, KEYS, PERMITS, RECEIVED, WHO
+from node.hospital.sso.schemas import CONTENT, EMERGENCIES, KEYS, PERMITS, RECEIVED, WHO
 from testnet.openid_provider import OpenIdProvider
 from tests.support.running_network import RunningNetwork, running_network, until
 

@@ -7,7 +7,7 @@ import pytest
 
 from caretrace.keys.did import parse_did
 from node.config import Home
-from node.people.key_boxes import KeyBoxStore
+from node.hospital.people.key_backups import KeyBoxStore
 from tests.cluster.test_pages_in_a_browser import PHONE, SAID, check
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing

@@ -14,7 +14,7 @@ from caretrace.protocol.receipt import Proven
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import derived_id
-from node.supply_chain.serials import root_of
+from node.hospital.supply_chain.serials import root_of
 from tests.support.raw_calls import committed, id_of, refusal_of, service_seed, signed_together
 from tests.support.running_network import RunningNetwork, lapsed, running_network, until
 from tests.support.supply import GTIN, PREFIX, run

@@ -10,7 +10,7 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
-from node.vault.mounts import MARKER
+from node.hospital.vault.mounts import MARKER
 from tests.support.object_store import (
     ACCESS_KEY_ID,
     CREDENTIALS,

@@ -12,6 +12,7 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Iterator
+from importlib import import_module
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from operator import attrgetter
 from pathlib import Path
@@ -158,20 +159,21 @@ def sources(checkout: Path) -> list[Path]:
 
 def routes() -> Iterator[tuple[str, Json]]:
     """Yield each route with who may call it, its status of success, its parameters and the types of its body."""
-    from node.api import app, rights
+    has_servers = find_spec("node.servers") is not None  # Up to 0.7.0, node has no such package.
+    app = import_module("node.servers.api.app" if has_servers else "node.api.app")
 
     # Routes are only listed, never called: no part of a node is needed.
     paths = app.create_app(MagicMock()).openapi()["paths"]
     if hasattr(app, "declared_routes"):
         of_people = {each.name.replace(":path}", "}") for each in app.declared_routes() if each.people or each.anybody}
     else:  # A release that has tables.
+        rights = import_module("node.api.rights")
         of_people = {*rights.RIGHTS, *(f"{method} {path}" for method in ("GET", "POST") for path in app.FREE)}
     own = set[str]()
-    if find_spec("node.logins"):
-        from node.logins.routes import create_own_app
-
+    if has_servers or find_spec("node.logins"):
+        token_socket = import_module("node.servers.token_socket.routes" if has_servers else "node.logins.routes")
         # The token socket has these beside those of people.
-        added = create_own_app(MagicMock()).openapi()["paths"]
+        added = token_socket.create_own_app(MagicMock()).openapi()["paths"]
         own, paths = set(added), paths | added
     for path, methods in sorted(paths.items()):
         for method, described in sorted(methods.items()):

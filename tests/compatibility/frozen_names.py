@@ -13,8 +13,8 @@ from unittest.mock import MagicMock
 
 import msgspec
 
-from node.api.app import create_app
-from node.logins.routes import create_own_app
+from node.servers.api.app import create_app
+from node.servers.token_socket.routes import create_own_app
 from tests.support.source_tree import PACKAGES, ROOT, python_files
 
 OPERATIONS = Path(__file__).with_name("operations.txt")

@@ -31,7 +31,7 @@ def main() -> None:
         run(release, str(HERE / "play_network.py"), str(played), str(stored))
         pack(stored, FIXTURES / "stored.tar.xz")
     recorded = str(FIXTURES / "calls.json.xz")
-    tests = ("tests/node/contracts", "tests/node/execution")
+    tests = ("tests/node/ledger/contracts", "tests/node/ledger/execution")
     run(release, "-m", "pytest", "-q", "-p", "call_recorder", "--recorded-calls", recorded, *tests)
 
 

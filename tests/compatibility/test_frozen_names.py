@@ -11,7 +11,7 @@ def test_released_operations_keep_their_tag_and_id() -> None:
 
 
 def test_each_operation_has_a_tag() -> None:
-    assert [each for each in frozen_names.operations() if each.startswith("- ")] == [], "see node/api/tags.py"
+    assert [each for each in frozen_names.operations() if each.startswith("- ")] == [], "see node/servers/api/tags.py"
 
 
 def test_released_openapi_schemas_keep_their_names() -> None:

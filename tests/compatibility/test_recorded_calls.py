@@ -12,11 +12,11 @@ from caretrace.protocol.genesis import check_body
 from caretrace.protocol.refusals import REFUSALS, explain
 from caretrace.protocol.transaction import BODY, METHODS, Transaction, decode_transaction, encode_envelope
 from caretrace.protocol.versions import RELEASED
-from node.contracts.protocol import PROTOCOL, ProtocolEntry
-from node.contracts.rule import ContractError
-from node.execution import details_of_version_0, transition
-from node.execution.includable import BlockInvalidError
-from node.execution.transition import refused_events
+from node.ledger.contracts.protocol import PROTOCOL, ProtocolEntry
+from node.ledger.contracts.rule import ContractError
+from node.ledger.execution import details_of_version_0, transition
+from node.ledger.execution.includable import BlockInvalidError
+from node.ledger.execution.transition import refused_events
 from tests.support.small_ledger import SmallLedger
 from tests.support.stored_files import FIXTURES
 

@@ -17,7 +17,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.ids import IdKind
-from node.vault.rows import NAME
+from node.hospital.vault.rows import NAME
 from tests.support.past_release import COMMITS, VERSION_3, VERSION_4, past_release
 from tests.support.patience import pause, until
 from tests.support.running_network import RunningNetwork, installed_program, running_network

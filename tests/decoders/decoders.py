@@ -21,12 +21,12 @@ from caretrace.protocol.genesis import GenesisError, load_file
 from caretrace.protocol.invite import InviteError, load_invite
 from caretrace.protocol.receipt import ReceiptError, verify_receipt, verify_state_receipt
 from caretrace.protocol.transaction import METHODS, decode_transaction
-from node.fhir.contents import contents_of
-from node.fhir.dicom import resource_in_dicom
-from node.fhir.hl7v2 import resources_in_hl7
-from node.fhir.xml_resources import json_of_xml
-from node.network.frames import FrameDecoder, encode_frame
-from node.network.peers import PeerFaultError
+from node.formats.analysis.contents import contents_of
+from node.formats.dicom import resource_in_dicom
+from node.formats.fhir.xml_resources import json_of_xml
+from node.formats.hl7v2.parser import resources_in_hl7
+from node.ledger.network.frames import FrameDecoder, encode_frame
+from node.ledger.network.peers import PeerFaultError
 from tests.decoders.values_of_types import values_of
 from tests.support.clinical_files import FILES, cda, dicom, in_hl7, zipped
 from tests.support.vectors import vector_bytes, vector_genesis, vectors

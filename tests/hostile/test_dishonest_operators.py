@@ -9,9 +9,9 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.consent import Grant
-from node.contracts.consent import grant
-from node.contracts.members import genesis_state
-from node.contracts.rule import Call
+from node.ledger.contracts.consent import grant
+from node.ledger.contracts.members import genesis_state
+from node.ledger.contracts.rule import Call
 from node.runtime.ledger import LEDGER_FOLDER
 from storage.ledger import Ledger
 from tests.support.patched_node import BELIEVES_ITS_DISK, PERMITS_EVERYBODY, patched_node, write_state

@@ -15,7 +15,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.signatures import sign
 from consensus.pbft.state import AHEAD_MAX, Answer, Message
 from consensus.votes import Hello, Vote
-from node.network.peers import MIB
+from node.ledger.network.peers import MIB
 from tests.support.hostile_network import HONEST, rss_bytes
 from tests.support.hostile_validator import HostileValidator, Made, in_time
 from tests.support.raw_calls import harmless, order

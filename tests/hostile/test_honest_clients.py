@@ -11,8 +11,8 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.transaction import decode_transaction
 from consensus.pbft.state import Message
 from consensus.votes import Hello
-from node.replication.intake import CHANNEL as TRANSACTIONS_CHANNEL
-from node.replication.wire import BLOCKS_SERVICE, BlocksAnswer, encode_batches
+from node.ledger.replication.transaction_relay import CHANNEL as TRANSACTIONS_CHANNEL
+from node.ledger.replication.wire import BLOCKS_SERVICE, BlocksAnswer, encode_batches
 from tests.support.hostile_member import HostileMember
 from tests.support.hostile_network import GUESTS, HONEST, HOSTILE, dropped, guest
 from tests.support.hostile_validator import HostileValidator

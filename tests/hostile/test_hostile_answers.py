@@ -11,7 +11,7 @@ import pytest
 from caretrace.protocol.block import CertifiedBlock, decode_certified_block
 from caretrace.protocol.codec import encode
 from consensus.votes import Hello
-from node.replication.wire import BLOCKS_REQUEST, BLOCKS_SERVICE, BlocksAnswer
+from node.ledger.replication.wire import BLOCKS_REQUEST, BLOCKS_SERVICE, BlocksAnswer
 from testnet.cluster import start_node
 from tests.support.hostile_member import HostileMember
 from tests.support.hostile_network import BLOCKS_MISSED, GUESTS, HONEST, dropped, frozen, guest

@@ -11,12 +11,12 @@ from caretrace.protocol.block import decode_certified_block
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Grant
 from consensus.votes import Hello
-from node.network.peers import KIB, MIB, RequestError
-from node.network.requests import REQUEST_PROTOCOL
-from node.replication.catch_up import HINTS_EVERY_S
-from node.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.replication.intake import CHANNEL as TRANSACTIONS_CHANNEL
-from node.replication.wire import (
+from node.ledger.network.peers import KIB, MIB, RequestError
+from node.ledger.network.requests import REQUEST_PROTOCOL
+from node.ledger.replication.catch_up import HINTS_EVERY_S
+from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
+from node.ledger.replication.transaction_relay import CHANNEL as TRANSACTIONS_CHANNEL
+from node.ledger.replication.wire import (
     BLOCKS_ANSWER,
     BLOCKS_SERVICE,
     BODIES_SERVICE,

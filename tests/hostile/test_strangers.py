@@ -8,8 +8,8 @@ import pytest
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.transaction import encode_envelope, signing_preimage
-from node.network.peers import NetworkLimits
-from node.replication.intake import CHANNEL
+from node.ledger.network.peers import NetworkLimits
+from node.ledger.replication.transaction_relay import CHANNEL
 from tests.support.chain import seed_of
 from tests.support.hostile_member import HostileMember, running
 from tests.support.hostile_network import GUESTS, HONEST, NAMES, guest

@@ -11,7 +11,7 @@ from caretrace.protocol.block import Certificate, VoteType
 from caretrace.protocol.codec import UINT_MAX, encode
 from consensus.pbft.state import Message, Prepared, SignedChange
 from consensus.votes import Proposal, Vote
-from node.replication.wire import BODIES_SERVICE
+from node.ledger.replication.wire import BODIES_SERVICE
 from tests.support.hostile_network import HONEST, HOSTILE, dropped, frozen
 from tests.support.hostile_validator import HostileValidator, Made, in_time, reign_of
 from tests.support.raw_calls import committed, counted, harmless, id_of, refusal_of

@@ -10,8 +10,8 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.transaction import envelope_leaf
 from consensus.votes import Vote
-from node.network.peers import MIB
-from node.replication.wire import BODIES_SERVICE, LEAVES_MAX
+from node.ledger.network.peers import MIB
+from node.ledger.replication.wire import BODIES_SERVICE, LEAVES_MAX
 from tests.support.hostile_network import HONEST, frozen
 from tests.support.hostile_validator import HostileValidator, Made, in_time
 from tests.support.program import PATIENCE_S

@@ -14,7 +14,7 @@ import pytest
 
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.codec import parse_typed_id
-from node.vault.data_keys import DataKeys
+from node.hospital.vault.data_keys import DataKeys
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.stored import key_of, reading, rows_in
 

@@ -7,8 +7,8 @@ import pytest
 
 from caretrace.protocol.block import Header
 from caretrace.protocol.transaction import Transaction, decode_transaction
-from node.contracts.members import genesis_state
-from node.execution.transition import Execution, execute_block, trail_of
+from node.ledger.contracts.members import genesis_state
+from node.ledger.execution.transition import Execution, execute_block, trail_of
 from storage.database import AREAS, EPOCH, META, Database
 from storage.files import replace_ledger
 from storage.integrity import Report, verify_folder

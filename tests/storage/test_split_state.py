@@ -18,8 +18,8 @@ from caretrace.protocol.members import Upgrade
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.receipt import verify_state_proof
 from caretrace.protocol.transaction import decode_transaction
-from node.contracts.members import genesis_state
-from node.execution.transition import execute_block, trail_of
+from node.ledger.contracts.members import genesis_state
+from node.ledger.execution.transition import execute_block, trail_of
 from storage.database import STATE, Database, DatabaseCorruptError
 from storage.files import replace_ledger
 from storage.integrity import verify_folder

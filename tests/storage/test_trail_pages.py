@@ -14,8 +14,8 @@ from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.receipt import ReceiptError, verify_state_receipt
 from caretrace.protocol.trail import NO_TRAIL, TRAIL_HEADS, TRAIL_PROOF, verify_head, verify_page
 from caretrace.protocol.transaction import decode_transaction
-from node.contracts.members import genesis_state
-from node.execution.transition import execute_block, trail_of
+from node.ledger.contracts.members import genesis_state
+from node.ledger.execution.transition import execute_block, trail_of
 from storage.blocks import trail_key
 from storage.database import HistoryError
 from storage.files import replace_ledger

@@ -5,8 +5,8 @@ from pathlib import Path
 
 from caretrace.protocol.block import OUTCOME
 from caretrace.protocol.transaction import decode_transaction
-from node.contracts.members import genesis_state
-from node.execution.transition import trail_of
+from node.ledger.contracts.members import genesis_state
+from node.ledger.execution.transition import trail_of
 from storage.files import arriving_folder
 from storage.ledger import Ledger
 from storage.snapshot import Arriving, HeldSnapshot, VerifiedBlock, add_below, check_past_block, drop_lowest

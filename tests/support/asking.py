@@ -1,8 +1,8 @@
 """Short ways to put a question to the policy, and to write a consent down that it decides by."""
 
 from caretrace.protocol.consent import Provision
-from node.contracts.entries import ConsentEntry
-from node.contracts.policy import Request, days_of
+from node.ledger.contracts.entries import ConsentEntry
+from node.ledger.contracts.policy import Request, days_of
 from tests.support.provisions import PRACTITIONERS, RECORDS
 
 CONSENT, OTHER = b"\x11" * 32, b"\x22" * 32

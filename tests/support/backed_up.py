@@ -9,12 +9,12 @@ from pyrage import x25519
 from caretrace.keys.encryption import BlobSealer, new_data_key
 from caretrace.keys.keyfile import load_key_file
 from cli.home import NewHome, create_home
-from node.backup.backups import CreatedBackup, RestoredHome, create, open_records, restore, verify
-from node.backup.sets import Backups
 from node.config import Home, load_config
-from node.vault.data_keys import DataKey, DataKeys
-from node.vault.folder import BlobFolder, Folder
-from node.vault.vault import Vault
+from node.hospital.backup.backups import CreatedBackup, RestoredHome, create, open_records, restore, verify
+from node.hospital.backup.sets import Backups
+from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.vault.folder import BlobFolder, Folder
+from node.hospital.vault.vault import Vault
 from tests.support.stored import store_in
 
 NOW = datetime(2026, 11, 3, 2, 0, tzinfo=UTC)

@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Any
 
 from caretrace.protocol.members import AssignPrefix
-from node.supply_chain.epcis.document import read_document
+from node.hospital.supply_chain.epcis.document import read_document
 from tests.support.partners import document, object_event
 from tests.support.traders import Traders
 

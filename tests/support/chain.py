@@ -28,7 +28,7 @@ from caretrace.protocol.genesis import encode_body as encode_genesis_body
 from caretrace.protocol.people import PatientRegistered, RegisterPatient
 from caretrace.protocol.signatures import public_key_of, sign
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
-from node.contracts.protocol import header_version
+from node.ledger.contracts.protocol import header_version
 from storage.blocks import Block, Indexes
 from storage.ledger import Commit, Ledger
 from storage.state import PreparedState, State

@@ -21,8 +21,8 @@ from caretrace.protocol.study import (
     WithdrawFromStudy,
 )
 from caretrace.protocol.transaction import derived_id
-from node.contracts.entries import STUDIES, StudyEntry
-from node.contracts.study import ENROLLING
+from node.ledger.contracts.entries import STUDIES, StudyEntry
+from node.ledger.contracts.study import ENROLLING
 from tests.support.council import Council
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S

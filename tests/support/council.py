@@ -21,8 +21,8 @@ from caretrace.protocol.members import (
     proposal_call,
 )
 from caretrace.protocol.transaction import Transaction, derived_id
-from node.contracts.entries import PROPOSALS, ProposalEntry, load_validators
-from node.contracts.rule import ContractError
+from node.ledger.contracts.entries import PROPOSALS, ProposalEntry, load_validators
+from node.ledger.contracts.rule import ContractError
 from tests.support.chain import NAMES
 from tests.support.small_ledger import Actor, of_member, service
 from tests.support.story import Story, World

@@ -18,11 +18,11 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RequestErasure
-from node.contracts.entries import PEOPLE, RECORDS, Patient
-from node.contracts.record_state import load_versions
-from node.records.deposits import is_withdrawal
-from node.records.held_records import load_links, read_details
-from node.records.labels import tags_of
+from node.hospital.records.held_records import load_links, read_details
+from node.hospital.records.labels import tags_of
+from node.hospital.records.uploads import is_withdrawal
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
+from node.ledger.contracts.record_state import load_versions
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.operated_nodes import Operated, founded, status_of
 from tests.support.provisions import provision

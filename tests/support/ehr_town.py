@@ -11,8 +11,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
 from caretrace.protocol.transaction import derived_id
 from node.config import Config, SourceSettings
-from node.fhir.elements import URI_SYSTEM
-from node.source.parts import Source
+from node.formats.fhir.elements import URI_SYSTEM
+from node.hospital.ehr.wiring import Source
 from testnet.openid_provider import OpenIdProvider
 from tests.support.council import organisation
 from tests.support.fhir_gateways import PIA, Hospital, PresentChain, gateway_of

@@ -9,9 +9,9 @@ from typing import Any
 import httpx
 
 from caretrace.keys.did import encode_did
-from node.fhir.elements import URI_SYSTEM
-from node.gateway.app import create_gateway
-from node.gateway.consent import Drafts
+from node.formats.fhir.elements import URI_SYSTEM
+from node.servers.gateway.app import create_gateway
+from node.servers.gateway.consent import Drafts
 from testnet.openid_provider import OpenIdProvider
 from tests.support.fhir_profiles import faults
 from tests.support.live_node import LiveChain, MemberNode

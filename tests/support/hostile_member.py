@@ -15,15 +15,15 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.versions import FIRST_PROGRAMS, RELEASED
 from consensus.pbft.state import MESSAGE, Message
 from consensus.votes import Vote
-from node.network.host import Network
-from node.network.peers import MIB, NetworkLimits, Peer, PeerStatus, RequestError, RequestRefusedError
-from node.network.transport import STREAM_ENDS, quiet_library_logs
-from node.records.access import CONTENT_SERVICE, KEY_SERVICE
-from node.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.replication.intake import CHANNEL as TRANSACTIONS_CHANNEL
-from node.replication.intake import OVERDUE_CHANNEL
-from node.replication.peer_info import PROGRAM_SERVICE, Program
-from node.replication.wire import BATCH, BLOCKS_SERVICE, BODIES_SERVICE, HEADS_TOPIC, TRANSACTIONS_TOPIC
+from node.hospital.records.access import CONTENT_SERVICE, KEY_SERVICE
+from node.ledger.network.host import Network
+from node.ledger.network.peers import MIB, NetworkLimits, Peer, PeerStatus, RequestError, RequestRefusedError
+from node.ledger.network.transport import STREAM_ENDS, quiet_library_logs
+from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
+from node.ledger.replication.peer_info import PROGRAM_SERVICE, Program
+from node.ledger.replication.transaction_relay import CHANNEL as TRANSACTIONS_CHANNEL
+from node.ledger.replication.transaction_relay import OVERDUE_CHANNEL
+from node.ledger.replication.wire import BATCH, BLOCKS_SERVICE, BODIES_SERVICE, HEADS_TOPIC, TRANSACTIONS_TOPIC
 from tests.support.program import PATIENCE_S
 from tests.support.running_network import until
 

@@ -24,11 +24,11 @@ from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction, envelope_leaf
 from consensus.pbft.state import NO_SIGNATURE, Change, NewView, Prepared, SignedChange, Status, ViewChange
 from consensus.votes import Ask, Proposal, Vote
-from node.contracts.members import genesis_state
-from node.contracts.protocol import header_version
+from node.ledger.contracts.members import genesis_state
+from node.ledger.contracts.protocol import header_version
+from node.ledger.replication.chain import Chain
+from node.ledger.replication.wire import BLOCKS_ANSWER, BLOCKS_SERVICE, BlocksRequest
 from node.metrics import Metrics
-from node.replication.chain import Chain
-from node.replication.wire import BLOCKS_ANSWER, BLOCKS_SERVICE, BlocksRequest
 from node.runtime.ledger import LEDGER_FOLDER
 from storage.ledger import Ledger
 from tests.support.hostile_member import HostileMember, running

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from caretrace.answers.trail import TrailLine
-from node.views import access, consent, emergency, members, people, record, rendering, study, trail, treatment
+from node.ledger.views import access, consent, emergency, members, people, record, rendering, study, trail, treatment
 
 
 def as_json(value: Any) -> Any:

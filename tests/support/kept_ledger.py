@@ -8,9 +8,9 @@ from caretrace.protocol.block import Certificate, Header, Result
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction
-from node.contracts.members import genesis_state
-from node.execution.includable import check_block
-from node.execution.transition import Execution, execute_block
+from node.ledger.contracts.members import genesis_state
+from node.ledger.execution.includable import check_block
+from node.ledger.execution.transition import Execution, execute_block
 from storage.blocks import Block
 from storage.ledger import Commit, Ledger
 from tests.support.chain import certify_by, make_header, seed_of

@@ -21,59 +21,59 @@ from caretrace.protocol.members import Evidence, SignedVote
 from caretrace.protocol.people import EnrolPractitioner, RegisterPatient
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import Transaction, derived_id
-from node.access_log.notices import FileNotices
-from node.access_log.seals import NamePolicy, OwnLog, PatientLogs, Sealer
-from node.api.services import Commits
 from node.config import Config, Home, MailSettings
-from node.contracts.protocol import version_in_force
-from node.execution.includable import AdmissionError, admit, check_denials, check_payer
-from node.mail.mailer import Mailer, MailStore
-from node.mail.messages import MailServer
-from node.member import threads
-from node.member.context import MemberContext
-from node.member.custodian import Custodian, Peers, PeerUnreachableError
-from node.member.followers import CommittedBlock, Follower
-from node.member.peer_service import Handler, handlers_of
-from node.messages.parts import Messages
+from node.hospital.access_log.checkpoints import NamePolicy, OwnLog, PatientLogs, Sealer
+from node.hospital.access_log.notices import FileNotices
+from node.hospital.ehr.gaps import Gaps
+from node.hospital.ehr.wiring import Source
+from node.hospital.mail.mailer import Mailer, MailStore
+from node.hospital.mail.messages import MailServer
+from node.hospital.member import threads
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Custodian, Peers, PeerUnreachableError
+from node.hospital.member.peer_service import Handler, handlers_of
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.messages.wiring import Messages
+from node.hospital.people.key_backups import KeyBoxes, KeyBoxStore
+from node.hospital.people.linked_charts import OtherFiles
+from node.hospital.people.links import LinkNotices
+from node.hospital.people.patient_erasure import Forgetting, PatientData
+from node.hospital.people.patient_index import LinkedFiles, PatientNames, PatientNumbers, PatientSearch, SearchNotes
+from node.hospital.people.possible_matches import Namesakes
+from node.hospital.people.protections import Protections
+from node.hospital.people.staff import Staff
+from node.hospital.people.unclaimed import Registrar
+from node.hospital.records.access import Gatekeeper, Reader
+from node.hospital.records.chart_holds import Closures
+from node.hospital.records.classification import MisfiledRecords
+from node.hospital.records.copies import Copies
+from node.hospital.records.filing import FilingParts, PatientTurns
+from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.guardian_limits import GuardianLimits
+from node.hospital.records.held_records import HeldRecords, RecordLinks
+from node.hospital.records.inspection import Inspection
+from node.hospital.records.labels import LabelKeys, Labels
+from node.hospital.records.new_ids import copy_to_new_ids
+from node.hospital.records.record_search import Catalogue, Listings
+from node.hospital.records.release_policy import Clearance
+from node.hospital.records.uploads import Deposits
+from node.hospital.research.loinc_map import LoincMap
+from node.hospital.research.study import Matching
+from node.hospital.research.study_records import StudyRecords
+from node.hospital.research.wiring import StudyData
+from node.hospital.services import Commits
+from node.hospital.supply_chain.epcis.capture import Capture
+from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.folder import BlobFolder, Folder
+from node.hospital.vault.tombstones import TombstoneFile
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.execution.includable import AdmissionError, admit, check_denials, check_payer
+from node.ledger.replication.chain import Chain
+from node.ledger.views.access import treats
+from node.ledger.views.people import NamedPeople
 from node.metrics import Metrics
-from node.people.forgetting import Forgetting, PatientData
-from node.people.key_boxes import KeyBoxes, KeyBoxStore
-from node.people.links import LinkNotices
-from node.people.namesakes import Namesakes
-from node.people.other_files import OtherFiles
-from node.people.patient_names import LinkedFiles, PatientNames, PatientNumbers, PatientSearch, SearchNotes
-from node.people.protections import Protections
-from node.people.staff import Staff
-from node.people.unclaimed import Registrar
-from node.records.access import Gatekeeper, Reader
-from node.records.classification import MisfiledRecords
-from node.records.clearance import Clearance
-from node.records.closures import Closures
-from node.records.copies import Copies
-from node.records.deposits import Deposits
-from node.records.filing import FilingParts, PatientTurns
-from node.records.filing_plan import KnownRecords
-from node.records.guardian_limits import GuardianLimits
-from node.records.held_records import HeldRecords, RecordLinks
-from node.records.inspection import Inspection
-from node.records.labels import LabelKeys, Labels
-from node.records.new_ids import copy_to_new_ids
-from node.records.record_search import Catalogue, Listings
-from node.replication.chain import Chain
-from node.research.loinc_map import LoincMap
-from node.research.parts import StudyData
-from node.research.study import Matching
-from node.research.study_records import StudyRecords
-from node.source.gaps import Gaps
-from node.source.parts import Source
-from node.supply_chain.epcis.capture import Capture
-from node.supply_chain.parts import SupplyChain
-from node.vault.data_keys import DataKeys
-from node.vault.folder import BlobFolder, Folder
-from node.vault.tombstones import TombstoneFile
-from node.vault.vault import Vault
-from node.views.access import treats
-from node.views.people import NamedPeople
 from storage.ledger import Ledger
 from tests.support.chain import seed_of
 from tests.support.kept_ledger import KeptLedger

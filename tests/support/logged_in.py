@@ -13,12 +13,12 @@ import trio
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
-from node.api.app import create_app
-from node.api.services import Services
 from node.config import Config, GatewaySettings, Home, ProgramSettings
-from node.logins.messages import TOKEN
-from node.logins.routes import create_token_socket
+from node.hospital.services import Services
+from node.hospital.sso.schemas import TOKEN
 from node.metrics import Metrics
+from node.servers.api.app import create_app
+from node.servers.token_socket.routes import create_token_socket
 from testnet.openid_provider import ROLES, OpenIdProvider
 from tests.support.served import asking, served
 

@@ -9,11 +9,11 @@ from itertools import count
 import trio
 from nacl.signing import SigningKey
 
-from node.network.host import Network
-from node.network.peers import NetworkLimits, Peer, PeerStatus
-from node.network.tcp import TcpStream, connect, look_up
-from node.network.transport import Transport, peer_id_of, quiet_library_logs
-from node.network.yamux import Muxer
+from node.ledger.network.host import Network
+from node.ledger.network.peers import NetworkLimits, Peer, PeerStatus
+from node.ledger.network.tcp import TcpStream, connect, look_up
+from node.ledger.network.transport import Transport, peer_id_of, quiet_library_logs
+from node.ledger.network.yamux import Muxer
 from node.proxy import Proxy
 from testnet.cluster import is_free
 from tests.support.ports import PORTS, own_ports

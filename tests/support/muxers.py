@@ -11,8 +11,8 @@ from libp2p.crypto.x25519 import create_new_key_pair as create_noise_key_pair
 from libp2p.peer.id import ID
 from libp2p.security.noise.transport import Transport as NoiseTransport
 
-from node.network.tcp import TcpStream
-from node.network.yamux import Muxer, MuxerStream
+from node.ledger.network.tcp import TcpStream
+from node.ledger.network.yamux import Muxer, MuxerStream
 
 
 def _end(sock: socket.socket, *, is_initiator: bool) -> TcpStream:

@@ -23,10 +23,10 @@ from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST
 from cli.main import caretrace
-from node.api.app import create_app
 from node.config import Home, load_config
-from node.contracts.protocol import version_in_force
+from node.ledger.contracts.protocol import version_in_force
 from node.runtime.ledger import verify_running
+from node.servers.api.app import create_app
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.program import PATIENCE_S
 from tests.support.served import served, services_of

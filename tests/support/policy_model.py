@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterable
 
 from caretrace.protocol.consent import Provision
-from node.contracts.entries import ConsentEntry
-from node.contracts.policy import DAY_MAX, Request
+from node.ledger.contracts.entries import ConsentEntry
+from node.ledger.contracts.policy import DAY_MAX, Request
 
 
 def model_permits(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request, spent: Collection[bytes]) -> bool:

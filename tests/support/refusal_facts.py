@@ -5,7 +5,7 @@ from functools import cache
 
 from tests.support.source_tree import ROOT, python_files, syntax_of
 
-RULE_FILES = [*python_files("node/contracts"), ROOT / "caretrace" / "protocol" / "study.py"]
+RULE_FILES = [*python_files("node/ledger/contracts"), ROOT / "caretrace" / "protocol" / "study.py"]
 
 
 @cache

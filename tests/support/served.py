@@ -11,10 +11,10 @@ import trio
 import trio.testing
 
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
-from node.api.app import create_app
-from node.api.server import listen_unix, serve
-from node.api.services import Services
+from node.hospital.services import Services
 from node.runtime.last_hour import Recorder
+from node.servers.api.app import create_app
+from node.servers.api.server import listen_unix, serve
 from tests.support.known_parameters import remember_parameters
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.statuses import status_with

@@ -12,8 +12,8 @@ import httpx
 from nacl.signing import SigningKey
 
 from caretrace.keys.did import encode_did
-from node.api.app import create_app
-from node.api.services import Services
+from node.hospital.services import Services
+from node.servers.api.app import create_app
 from tests.support.served import asking, served
 from tests.support.small_ledger import Actor
 

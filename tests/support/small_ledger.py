@@ -12,9 +12,9 @@ from caretrace.protocol.epochs import Reopening
 from caretrace.protocol.genesis import Genesis, Member, Parameters, check_body, encode_body
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction
-from node.contracts.members import genesis_state
-from node.execution.includable import check_block
-from node.execution.transition import Execution, execute_block
+from node.ledger.contracts.members import genesis_state
+from node.ledger.execution.includable import check_block
+from node.ledger.execution.transition import Execution, execute_block
 from tests.support.chain import NAMES, make_header, seed_of
 
 

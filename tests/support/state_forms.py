@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 
 import caretrace.protocol
-import node.contracts
+import node.ledger.contracts
 from caretrace.protocol.declaring import Table
 
 # What other modules define belongs to calls or blocks too, and is specified there.
 FORM_MODULES = (
-    "node.contracts.",
+    "node.ledger.contracts.",
     "caretrace.protocol.erasure_certificate",
     "caretrace.protocol.product_state",
     "caretrace.protocol.trail",
@@ -22,7 +22,7 @@ FORM_MODULES = (
 def declared() -> list[Table]:
     modules = [
         import_module(f"{package.__name__}.{module.name}")
-        for package in (node.contracts, caretrace.protocol)
+        for package in (node.ledger.contracts, caretrace.protocol)
         for module in iter_modules(package.__path__)
     ]
     tables = {id(value): value for module in modules for value in vars(module).values() if isinstance(value, Table)}

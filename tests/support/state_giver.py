@@ -4,10 +4,10 @@ from collections.abc import Callable
 
 from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import Genesis
-from node.network.host import Network
-from node.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.replication.intake import CHANNEL, OVERDUE_CHANNEL
-from node.replication.wire import (
+from node.ledger.network.host import Network
+from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
+from node.ledger.replication.transaction_relay import CHANNEL, OVERDUE_CHANNEL
+from node.ledger.replication.wire import (
     BLOCKS_SERVICE,
     HEADS_TOPIC,
     HISTORY_REQUEST,

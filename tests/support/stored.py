@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from node.vault.rows import BLOB, KEY_BYTES, SCHEMA, kind_of, tag_of
-from node.vault.store import Store
-from node.vault.store_files import StoreFiles, StorePlace, is_unused
-from node.vault.vault import CHECKSUM_BYTES, PIECE_BYTES, STORED_PIECE_BYTES, Vault, _checksum, row_of
+from node.hospital.vault.rows import BLOB, KEY_BYTES, SCHEMA, kind_of, tag_of
+from node.hospital.vault.store import Store
+from node.hospital.vault.store_files import StoreFiles, StorePlace, is_unused
+from node.hospital.vault.vault import CHECKSUM_BYTES, PIECE_BYTES, STORED_PIECE_BYTES, Vault, _checksum, row_of
 
 PAGE_BYTES = SCHEMA.page_bytes
 

@@ -6,8 +6,8 @@ from contextlib import closing
 from pathlib import Path
 
 from caretrace.keys.encryption import open_at_rest
-from node.access_log import files
-from node.access_log.cipher import LogCipher
+from node.hospital.access_log import databases
+from node.hospital.access_log.cipher import LogCipher
 
 
 def forge(folder: Path, secrets: Sequence[bytes], statement: str, pattern: str = "2*.db") -> None:
@@ -20,12 +20,14 @@ def forge(folder: Path, secrets: Sequence[bytes], statement: str, pattern: str =
             if path.name == "people.db":
                 file.execute(statement)
                 continue
-            files._convert_texts(file, files._TEXTS_OF_MONTH, cipher.show)
-            files._set_details(file, [(*cipher.details(*row[:4]), *row[4:]) for row in _lines(file)])
+            databases._convert_texts(file, databases._TEXTS_OF_MONTH, cipher.show)
+            databases._set_details(file, [(*cipher.details(*row[:4]), *row[4:]) for row in _lines(file)])
             file.execute(statement)
-            files._convert_texts(file, files._TEXTS_OF_MONTH, cipher.hide)
-            files._set_details(file, [("", cipher.hide_details(*row[:4]), "", "", *row[4:]) for row in _lines(file)])
+            databases._convert_texts(file, databases._TEXTS_OF_MONTH, cipher.hide)
+            databases._set_details(
+                file, [("", cipher.hide_details(*row[:4]), "", "", *row[4:]) for row in _lines(file)]
+            )
 
 
 def _lines(file: sqlite3.Connection) -> list[tuple]:
-    return file.execute(files._NEXT_LINES, (0, 0, 0, -1)).fetchall()
+    return file.execute(databases._NEXT_LINES, (0, 0, 0, -1)).fetchall()

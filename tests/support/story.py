@@ -18,10 +18,10 @@ from caretrace.protocol.transaction import (
     encode_envelope,
     sign_body,
 )
-from node.contracts.entries import load_validators
-from node.contracts.protocol import version_in_force
-from node.contracts.registry import execute
-from node.contracts.rule import Call, Changes
+from node.ledger.contracts.entries import load_validators
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.registry import execute
+from node.ledger.contracts.rule import Call, Changes
 from tests.support.kept_ledger import KeptLedger
 from tests.support.small_ledger import Actor, SmallLedger, make_genesis, service
 

@@ -18,11 +18,11 @@ from caretrace.protocol.study import (
     permits,
 )
 from caretrace.protocol.transaction import derived_id
-from node.contracts.entries import MEMBERS
-from node.contracts.protocol import version_in_force
-from node.contracts.study import ENROLLING
-from node.research.sealed_research import seal_choice
-from node.research.study import load_file
+from node.hospital.research.encrypted_rules import seal_choice
+from node.hospital.research.study import load_file
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.study import ENROLLING
 from tests.support.cohorts import rule
 from tests.support.council import organisation
 from tests.support.live_node import LiveChain, sealing_secret

@@ -9,9 +9,9 @@ import trio
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.members import AssignPrefix, Change, Propose, SetRegulator, VoteOn
 from caretrace.protocol.transaction import decode_transaction, derived_id
-from node.supply_chain.operations import Agreement
-from node.supply_chain.sending import Submission
-from node.supply_chain.stock import Pack
+from node.hospital.supply_chain.operations import Agreement
+from node.hospital.supply_chain.sending import Submission
+from node.hospital.supply_chain.stock import Pack
 from tests.support.council import organisation
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.served import until

@@ -10,8 +10,8 @@ from unittest.mock import patch
 import trio
 from trio.testing import memory_stream_pair
 
-from node.network.peers import NetworkLimits, PeerStatus
-from node.network.tcp import ConnectError, TcpStream
+from node.ledger.network.peers import NetworkLimits, PeerStatus
+from node.ledger.network.tcp import ConnectError, TcpStream
 from tests.support.delay_line import Line, join
 from tests.support.members import Member, Node, make_node
 
@@ -102,7 +102,10 @@ class _Dialler:
 async def virtual_sites(*names: str) -> AsyncIterator[Sites]:
     async with trio.open_nursery() as nursery:
         sites = Sites(names, nursery)
-        with patch("node.network.host.listeners", sites.listeners), patch("node.network.host.address_of", str):
+        with (
+            patch("node.ledger.network.host.listeners", sites.listeners),
+            patch("node.ledger.network.host.address_of", str),
+        ):
             yield sites
         nursery.cancel_scope.cancel()
 

@@ -22,10 +22,10 @@ from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
 from caretrace.protocol.versions import NEWEST
 from consensus.engine import Engine
-from node.contracts.entries import PEOPLE
-from node.mempool import Mempool
-from node.network.host import Network
-from node.replication.peer_info import Program
+from node.ledger.contracts.entries import PEOPLE
+from node.ledger.mempool import Mempool
+from node.ledger.network.host import Network
+from node.ledger.replication.peer_info import Program
 from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log, take_arrived
 from node.runtime.replica import Identity, Replica, other_members
 from storage.vote_log import VoteLog, VoteLogAheadError, VoteLogError

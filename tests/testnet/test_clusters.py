@@ -13,8 +13,8 @@ import pytest
 import testnet.cluster
 from consensus.replica import LOG_LOST
 from node.config import Home
+from node.hospital.vault.mounts import Mount
 from node.runtime.supervision import locked
-from node.vault.mounts import Mount
 from testnet.cluster import (
     Cluster,
     ClusterError,

@@ -202,7 +202,7 @@ def login(session: Session, thing: str) -> Answer:
     SHA-256 of key and said is the login on the ledger.
     """
     # Imported late: reading a record does not need it.
-    from node.access_log.login_journal import Proof, TokenClaims, find_proof
+    from node.hospital.access_log.login_journal import Proof, TokenClaims, find_proof
 
     kind = IdKind.CASE if thing.startswith(IdKind.CASE.letter) else IdKind.ACCESS
     found = find_id(session, kind, thing)

@@ -30,12 +30,12 @@ from caretrace.protocol.codes import CATEGORIES, PURPOSES
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
+from cli.access_log import AccessHistory, answer_list, show_list, show_repeats
 from cli.command import Answer, Noun
 from cli.layout import code_words, refusal_words, short, table, to_the_second
 from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor
 from cli.options import any_case, concerned, reading
-from cli.own_log import AccessHistory, answer_list, show_list, show_repeats
 from cli.summary import Mark, Summary, counted, when
 from cli.times import SINCE, UP_TO
 from cli.trail_forms import (
@@ -52,7 +52,7 @@ from cli.trail_forms import (
     settle,
     trail_answer,
 )
-from node.fhir.trail import bundle
+from node.formats.fhir.audit_event import bundle
 
 # --- caretrace audit --------------------------------------------------------------------------------------------------
 

@@ -25,9 +25,11 @@ from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import Mark, counted
-from node.access_log.days import zone_name, zone_of
-from node.access_log.formats import NOT_UTF8, Delivery
-from node.access_log.intake import (
+from node.config import Config, LogSource, load_config
+from node.hospital.access_log.days import zone_name, zone_of
+from node.hospital.access_log.entries import Access, ImportedFile
+from node.hospital.access_log.formats import NOT_UTF8, Delivery
+from node.hospital.access_log.ingest import (
     LINES,
     OWNERS,
     UNPLACED,
@@ -40,8 +42,6 @@ from node.access_log.intake import (
     clean,
     unplaced_text,
 )
-from node.access_log.lines import Access, ImportedFile
-from node.config import Config, LogSource, load_config
 
 # --- Logs of accesses -------------------------------------------------------------------------------------------------
 

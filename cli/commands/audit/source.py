@@ -21,11 +21,11 @@ from cli.import_files import files_in, named_columns, read_parts, unreadable
 from cli.options import reading
 from cli.session import home_of_node
 from cli.summary import counted
-from node.access_log.days import zone_name
-from node.access_log.formats import LOG_TITLES, Delivery, read_fields
-from node.access_log.intake import FormError, HeaderError, Intake, Report
-from node.access_log.lines import Access
 from node.config import LogColumn, LogSource, load_config, parse_config
+from node.hospital.access_log.days import zone_name
+from node.hospital.access_log.entries import Access
+from node.hospital.access_log.formats import LOG_TITLES, Delivery, read_fields
+from node.hospital.access_log.ingest import FormError, HeaderError, Intake, Report
 
 _EVENTS_TRIED = 2000
 _LINES_SHOWN = 5

@@ -60,18 +60,18 @@ from cli.consent_text import (
     provision_tree,
     status_of,
 )
+from cli.encrypted_research import decide_check
 from cli.layout import facts, purpose_words, short, table, to_the_second
 from cli.lookup import HOSPITAL_ENDS_SINCE, actor, people_in, with_names, with_others_in_force
 from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
 from cli.provisions import limits, wanted
-from cli.sealed_research import decide_check
 from cli.summary import Mark, Summary, counted, when
 from cli.times import END
 from cli.writing import write, write_call
 
 if TYPE_CHECKING:
-    from node.fhir.consent import StatedConsent
-    from node.fhir.elements import FhirError
+    from node.formats.fhir.consent import StatedConsent
+    from node.formats.fhir.elements import FhirError
 
 # --- Grants and exclusions --------------------------------------------------------------------------------------------
 
@@ -630,8 +630,8 @@ def _read_document(
         FhirError: it contains something that CareTrace cannot enforce.
     """
     # Imported late: only documents need FHIR.
-    from node.fhir.consent import consent_in, read_consent, with_labels_meant
-    from node.fhir.elements import FhirError, Names, once_each
+    from node.formats.fhir.consent import consent_in, read_consent, with_labels_meant
+    from node.formats.fhir.elements import FhirError, Names, once_each
 
     try:
         data = read_input(file, _FILE_BYTES_MAX)
@@ -678,7 +678,7 @@ def _read_document(
 
 def _refusal(reasons: Sequence["FhirError"]) -> CareTraceError:
     """Return all faults of a document as one error, with the first fault's code and element."""
-    from node.fhir.elements import FhirError
+    from node.formats.fhir.elements import FhirError
 
     error = FhirError.all_of(reasons)
     said = [{"code": each.code, "field": each.field, "message": str(each)} for each in error.reasons]

@@ -34,15 +34,15 @@ from cli.commands.study.study import (
     ward_of,
 )
 from cli.commands.study.terms import duo_cell, duo_options, duo_term, duo_words, mondo_term
-from cli.layout import facts, printable, table
-from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
-from cli.sealed_research import (
+from cli.encrypted_research import (
     closed_note,
     fetch_with_study,
     is_sealing,
     research_of,
     seal_rule,
 )
+from cli.layout import facts, printable, table
+from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
 from cli.summary import listed
 from cli.times import END
 from cli.writing import reworded, write

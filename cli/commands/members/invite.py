@@ -33,7 +33,7 @@ from caretrace.protocol.members import ProposeJoining
 from cli.command import Answer, Verb
 from cli.founding.admission import deliver_invite
 from cli.founding.invitation import Invitation, is_invitation, read_invitation
-from cli.founding.newcomer import passphrase_file_of
+from cli.founding.new_member import passphrase_file_of
 from cli.home import (
     require_member_name,
 )

@@ -72,7 +72,7 @@ from caretrace.protocol.signatures import is_sound_signing_key
 from caretrace.protocol.transaction import transaction_id
 from caretrace.protocol.versions import how_to_support, supported_version
 from cli.command import Answer, Noun, read_input
-from cli.commands.members.calls import (
+from cli.commands.members.transactions import (
     OfficerFile,
     Signer,
     decided,

@@ -40,7 +40,7 @@ from caretrace.protocol.epochs import (
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, load_file
 from caretrace.protocol.signatures import sign as sign_bytes
 from cli.command import Answer, Noun, read_input
-from cli.commands.members.calls import officers_of
+from cli.commands.members.transactions import officers_of
 from cli.founding.draft import tolerance
 from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
 from cli.layout import for_standard_error, is_brief, table

@@ -17,16 +17,16 @@ from caretrace.operations import officer as operations
 from caretrace.operations.access_log import OFFICERS_LOOKS
 from caretrace.operations.officer import LISTED_MAX, Verdict
 from caretrace.operations.operation import A, Operation
+from cli.access_log import answer_list, delivered_days, fetch_list, id_of, look_in
 from cli.command import Answer, Noun
 from cli.layout import facts, number_words, table
 from cli.local_time import Zone, hospital_zone, local_time, with_local_times
 from cli.options import concerned, reading, user_name, with_options
-from cli.own_log import answer_list, delivered_days, fetch_list, id_of, look_in
 from cli.summary import Mark, counted
 from cli.times import SINCE, UP_TO
 from cli.trail_forms import as_csv, as_spreadsheet, settle
-from node.access_log.lines import with_marks
-from node.fhir.people import number_to_show, plain_words
+from node.formats.fhir.patient_matching import number_to_show, plain_words
+from node.hospital.access_log.entries import with_marks
 
 _GAPS = {
     "no-staff": "address, colleague, oneself: no table of staff was imported",

@@ -24,15 +24,15 @@ from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import Mark, counted
-from node.access_log.days import zone_name
-from node.access_log.formats import KINDS, Delivery, Kind, TableRow, read_fields
-from node.access_log.intake import (
+from node.config import Config, LogSource, load_config
+from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, plain_id
+from node.hospital.access_log.days import zone_name
+from node.hospital.access_log.formats import KINDS, Delivery, Kind, TableRow, read_fields
+from node.hospital.access_log.ingest import (
     EventError,
     FormError,
     HeaderError,
 )
-from node.access_log.officer_rules import Employee, ListedPatient, plain_id
-from node.config import Config, LogSource, load_config
 
 _ROWS_MAX = 2_000_000
 _BATCH_BYTES = 900_000

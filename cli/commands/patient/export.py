@@ -32,16 +32,16 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.study import EXPORT_ACTION
+from cli.access_log import AccessHistory, answer_list, fetch_repeats, own_query
 from cli.command import Answer, Verb
+from cli.encrypted_research import is_sealing, research_of
 from cli.layout import facts, for_a_file, is_brief, printable
 from cli.options import signing
-from cli.own_log import AccessHistory, answer_list, fetch_repeats, own_query
 from cli.progress import Progress
 from cli.record_files import write_record
-from cli.sealed_research import is_sealing, research_of
 from cli.summary import Mark, counted
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet, line_in
-from node.access_log.lines import LogMismatchError
+from node.hospital.access_log.entries import LogMismatchError
 
 # --- The exported file ------------------------------------------------------------------------------------------------
 

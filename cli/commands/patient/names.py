@@ -45,8 +45,8 @@ from cli.local_time import hospital_zone, local_time
 from cli.options import reading, user_name
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted
-from node.access_log.intake import FORGET
-from node.fhir.elements import URI_SYSTEM
+from node.formats.fhir.elements import URI_SYSTEM
+from node.hospital.access_log.ingest import FORGET
 
 # --- Names ------------------------------------------------------------------------------------------------------------
 
@@ -352,7 +352,7 @@ def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool
 
 
 def _number_to_confirm(bundle: FilePatient) -> str:
-    from node.fhir.people import number_to_show
+    from node.formats.fhir.patient_matching import number_to_show
 
     return number_to_show(bundle.numbers).partition("|")[2]
 

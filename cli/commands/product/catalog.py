@@ -21,9 +21,9 @@ from cli.import_files import Part, files_in, named_columns, read_parts, unreadab
 from cli.layout import facts, table
 from cli.options import reading
 from cli.summary import counted
-from node.access_log.formats import Delivery, read_fields
-from node.access_log.intake import EventError, FormError, HeaderError, clean
 from node.config import LogSource
+from node.hospital.access_log.formats import Delivery, read_fields
+from node.hospital.access_log.ingest import EventError, FormError, HeaderError, clean
 
 PRODUCTS_MAX = 200_000
 _REFUSALS_SHOWN_MAX = 20

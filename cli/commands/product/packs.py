@@ -303,7 +303,7 @@ def read_pack_list(path: Path, named: Mapping[str, Any], hidden_rows: str | None
 def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str]:
     """Return the lines of a text, or of a workbook's sheet with the packs. Add to ``notes`` what was left out."""
     # Imported late: most commands read no table.
-    from node.workbooks import WorkbookError, is_workbook, sheets
+    from node.formats.xlsx import WorkbookError, is_workbook, sheets
 
     with file.open("rb") if file.is_file() else BytesIO() as opened:
         if not is_workbook(opened):

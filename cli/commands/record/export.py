@@ -14,10 +14,10 @@ from caretrace.client.record_lists import fields_of, list_records, wait_for_ehrs
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
+from cli.access_log import own_query
 from cli.command import Answer, Verb
 from cli.layout import printable, table
 from cli.options import FOLDER, signing
-from cli.own_log import own_query
 from cli.progress import Progress
 from cli.record_files import MissingRecord, write_record
 from cli.summary import Mark, Summary, counted

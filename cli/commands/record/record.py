@@ -161,7 +161,7 @@ def add(
     """
     # Imported late: only adding needs to understand FHIR.
     from cli.commands.record.record_import import filed_as, missing_in, show_filed, show_plan
-    from node.fhir.classification import NOT_COMPARED, StatedFacts
+    from node.formats.analysis.classification import NOT_COMPARED, StatedFacts
 
     stated = StatedFacts((category(code),), days, tuple(map(sensitivity, sensitivities)))
     filed = filed_as(path, stated)

@@ -32,8 +32,8 @@ from cli.layout import is_brief, printable, table
 from cli.options import writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted
-from node.fhir.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
-from node.fhir.classification import (
+from node.formats.analysis.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
+from node.formats.analysis.classification import (
     NO_CONTENT,
     NOT_COMPARED,
     PEOPLE_AND_PLACES,
@@ -43,9 +43,8 @@ from node.fhir.classification import (
     classify,
     is_about_unread,
 )
-from node.fhir.contents import documents_in, is_hl7
-from node.fhir.elements import R4_TYPES, FhirError, values_at
-from node.fhir.facts import (
+from node.formats.analysis.contents import documents_in, is_hl7
+from node.formats.analysis.identity_keys import (
     Facts,
     facts_in,
     file_parts,
@@ -55,7 +54,8 @@ from node.fhir.facts import (
     title_of,
     with_names,
 )
-from node.fhir.file_formats import (
+from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
+from node.formats.fhir.file_formats import (
     as_utf8,
     documents_in_xml,
     entries_in_xml,
@@ -65,7 +65,7 @@ from node.fhir.file_formats import (
     resource_in_pieces,
     resource_in_xml,
 )
-from node.fhir.people import (
+from node.formats.fhir.patient_matching import (
     PatientNames,
     demographics_of,
     merged_ids,
@@ -294,7 +294,7 @@ def _parcels(resources: Sequence["Resource"], count_max: Callable[[], int]) -> I
 
 
 def _stated(resource: "Resource", records: dict[str, str], answer: str | None) -> dict[str, Any]:
-    """Describe a resource as ``node.api.record`` requires. ``records`` are those of earlier entries."""
+    """Describe a resource as ``node.servers.api.record`` requires. ``records`` are those of earlier entries."""
     filed = resource.filed
     stated = {"content": resource.content, "category": ",".join(filed.categories), "sensitivity": filed.labels}
     stated |= {"date": filed.days or "", "guessed": filed.guessed_labels, "url": resource.url}

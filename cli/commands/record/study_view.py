@@ -23,9 +23,9 @@ from caretrace.operations.access import STUDY_VIEW
 from caretrace.protocol.access import AccessPermitted, AccessServed
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_SINCE, Ticket
-from cli.sealed_research import opening, proven_service_key, ticket_to_read
-from node.research.deidentify import RECORD_BYTES_MAX, Deidentifier, source_in, values_in
-from node.research.sealed_views import SingleView, open_signed
+from cli.encrypted_research import opening, proven_service_key, ticket_to_read
+from node.hospital.research.deidentify import RECORD_BYTES_MAX, Deidentifier, source_in, values_in
+from node.hospital.research.encrypted_extracts import SingleView, open_signed
 
 _BUILT_HERE = (
     "warning: the custodian runs CareTrace 0.5.0 or older, and sent the whole record. This command has removed names, "

@@ -14,8 +14,8 @@ from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
 from cli.command import Answer, Verb
 from cli.commands.doctor import Finding, dials, examine
-from cli.commands.setup.parts import Setup, set_address, set_audit, set_ehr, set_login
-from cli.founding.newcomer import await_readiness, session_with
+from cli.commands.setup.steps import Setup, set_address, set_audit, set_ehr, set_login
+from cli.founding.new_member import await_readiness, session_with
 from cli.home import home_option
 from cli.layout import is_terminal
 from cli.options import FOLDER, Function, with_options

@@ -37,11 +37,19 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 from cli.command import Answer
 from cli.commands.study.tables import NOTICE, DataSet
+from cli.encrypted_research import opening, proven_service_key
 from cli.layout import facts, printable, short
 from cli.progress import Progress
-from cli.sealed_research import opening, proven_service_key
 from cli.summary import Mark, counted
-from node.research.sealed_views import LinesWritten, LockedViews, Part, PatientViews, Roll, open_signed, unlock_views
+from node.hospital.research.encrypted_extracts import (
+    LinesWritten,
+    LockedViews,
+    Part,
+    PatientViews,
+    Roll,
+    open_signed,
+    unlock_views,
+)
 
 T = TypeVar("T")
 M = TypeVar("M", LinesWritten, Roll, Part)

@@ -66,9 +66,7 @@ from caretrace.protocol.study import (
 )
 from cli.command import Answer, Noun
 from cli.commands.study.terms import duo_cell, duo_options, duo_term, duo_words, mondo_term
-from cli.layout import facts, short, table
-from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
-from cli.sealed_research import (
+from cli.encrypted_research import (
     closed_note,
     fetch_standing,
     fetch_with_study,
@@ -78,6 +76,8 @@ from cli.sealed_research import (
     ticket_in,
     view_of,
 )
+from cli.layout import facts, short, table
+from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
 from cli.summary import Mark, Summary, counted, when
 from cli.times import END, MOMENT
 from cli.writing import reworded, write
@@ -201,7 +201,7 @@ def _criteria(typed: Sequence[str], categories: Sequence[str]) -> tuple[tuple[st
     """Read criteria, and refuse those that can match nobody."""
     if not typed:
         return ()
-    from node.research.criteria import CATEGORY_OF, parse_criterion
+    from node.hospital.research.criteria import CATEGORY_OF, parse_criterion
 
     try:
         criteria = tuple(map(parse_criterion, typed))
@@ -593,7 +593,7 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
 
 
 def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -> _Cohort:
-    from node.research.sealed_research import open_list
+    from node.hospital.research.encrypted_rules import open_list
 
     study = IdKind.STUDY.parse(found)
     first = commit_each(session, key, opened, "study.pull", [PullCohort(study, 0)])

@@ -17,9 +17,9 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
 from caretrace.keys.private_file import write_private
 from cli.layout import printable
-from node.research.code_names import credits_for, name_of
-from node.research.deidentify import TYPES, UNIT_PREFIX, Resource, codes_of, terms_at, to_json, values_in
-from node.research.sealed_views import PatientViews
+from node.hospital.research.code_names import credits_for, name_of
+from node.hospital.research.deidentify import TYPES, UNIT_PREFIX, Resource, codes_of, terms_at, to_json, values_in
+from node.hospital.research.encrypted_extracts import PatientViews
 
 NOTICE = (
     "These are personal data under pseudonyms. Somebody who knows a patient's history, or who can read the ledger, "

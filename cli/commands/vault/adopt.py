@@ -15,13 +15,13 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
-from node.backup.backups import adopt as adopt_set
-from node.backup.sealing import load_key
-from node.backup.sets import Backups
 from node.config import Config, Home, load_config
-from node.vault.folder import BlobFolder, Folder
-from node.vault.mounts import mounts_of
-from node.vault.vault import Vault
+from node.hospital.backup.backups import adopt as adopt_set
+from node.hospital.backup.encryption import load_key
+from node.hospital.backup.sets import Backups
+from node.hospital.vault.folder import BlobFolder, Folder
+from node.hospital.vault.mounts import mounts_of
+from node.hospital.vault.vault import Vault
 
 
 @click.command(cls=Verb, example="caretrace vault adopt /mnt/north --key east-backup.key --home /var/lib/caretrace")

@@ -1,5 +1,5 @@
 // A patient's research choices: opens them, and seals new ones to the patient and their hospital (docs/spec/records.md).
-// node/research/sealed_research.py does the same for the command line.
+// node/hospital/research/encrypted_rules.py does the same for the command line.
 import { xchacha20poly1305 } from '../vendor/noble-ciphers/chacha.js';
 import { hex, join, parseDid, random, same, sha256, unhex, utf8 } from './bytes.js';
 import { Trouble } from './errors.js';

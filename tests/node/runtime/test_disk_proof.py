@@ -8,9 +8,9 @@ import httpx
 import pytest
 import trio
 
-from node.api.app import create_health_app
 from node.runtime import disk_proof
 from node.runtime.disk_proof import DiskProof
+from node.servers.api.app import create_health_app
 from tests.support.patience import PATIENCE_S
 
 

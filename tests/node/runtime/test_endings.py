@@ -1,5 +1,5 @@
 from node.config import ConfigError
-from node.network.tcp import AddressInUseError
+from node.ledger.network.tcp import AddressInUseError
 from node.runtime.supervision import start_error_of
 
 

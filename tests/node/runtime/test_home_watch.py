@@ -17,23 +17,23 @@ import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import create_key_file, new_secrets
-from node.access_log.files import month_of
-from node.access_log.lines import Line
-from node.access_log.login_journal import Proof, Signature, sealed_line
-from node.backup.sets import write_note
 from node.config import Config, Home
-from node.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
-from node.people.key_boxes import KeyBoxStore
-from node.people.patient_names import SearchNote, SearchNotes
+from node.hospital.access_log.databases import month_of
+from node.hospital.access_log.entries import Line
+from node.hospital.access_log.login_journal import Proof, Signature, sealed_line
+from node.hospital.backup.sets import write_note
+from node.hospital.ehr import smart
+from node.hospital.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
+from node.hospital.people.key_backups import KeyBoxStore
+from node.hospital.people.patient_index import SearchNote, SearchNotes
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, Inventory, kind_of_file
+from node.hospital.vault.tombstones import TombstoneFile
 from node.runtime import home_watch
 from node.runtime.home_watch import HomeWatch
 from node.runtime.ledger import OpenLedger, open_ledger
-from node.runtime.parts import Parts, wall_ms
 from node.runtime.status import NodeStatus
-from node.source import smart
-from node.vault.errors import VaultError
-from node.vault.inventory import ACCEPTED, KINDS, MISSING, Inventory, kind_of_file
-from node.vault.tombstones import TombstoneFile
+from node.runtime.wiring import Parts, wall_ms
 from storage.sqlite import FileDamagedError
 from tests.support.live_node import sealing_secret
 from tests.support.patience import PATIENCE_S

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from node.network.peers import Peer
+from node.ledger.network.peers import Peer
 from node.runtime.replica import KnownMembers
 
 FIRST, LATER = ((Peer("east", bytes([number]) * 32, ("/dns4/east.example/tcp/4001",)),) for number in (1, 2))

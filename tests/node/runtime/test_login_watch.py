@@ -12,7 +12,7 @@ import trio.testing
 
 from caretrace.keys.server_certificate import ServerCertificate
 from node.config import Config, GatewaySettings, Home, SourceSettings
-from node.logins.messages import GatewayReport
+from node.hospital.sso.schemas import GatewayReport
 from node.runtime import login_watch
 from node.runtime.login_watch import GATEWAY_SILENT_S, LoginWatch
 from testnet.openid_provider import OpenIdProvider

@@ -17,12 +17,12 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.invite import Contact, Invite, load_invite
 from caretrace.protocol.versions import NEWEST
 from node.config import Config, Home
-from node.replication.chain import DivergedError
-from node.replication.peer_info import RivalRuns, Run
+from node.ledger.replication.chain import DivergedError
+from node.ledger.replication.peer_info import RivalRuns, Run
+from node.ledger.views.rendering import show_time_ms
 from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log
-from node.runtime.parts import Parts, wall_ms
 from node.runtime.status import NodeStatus
-from node.views.rendering import show_time_ms
+from node.runtime.wiring import Parts, wall_ms
 from storage.files import votes_file
 from storage.vote_log import VoteLogError
 from tests.support.full_disk import refusing_writes
@@ -158,7 +158,7 @@ async def test_a_network_that_waits_for_programs_names_the_members_that_lack_the
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # South is away, and west's program is an older one: each alone would leave a quorum.
-    monkeypatch.setattr("node.runtime.parts.RELEASED", 0)
+    monkeypatch.setattr("node.runtime.wiring.RELEASED", 0)
     genesis = make_genesis()
     others = [WiredNode(name, genesis, tmp_path / name) for name in ("east", "north")]
     async with others[0].run(), others[1].run(), node_status_of_west(tmp_path / "west", genesis) as node_status:
@@ -175,7 +175,7 @@ async def test_a_network_that_waits_for_programs_names_the_members_that_lack_the
 async def test_a_node_supports_a_draft_only_if_its_settings_say_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, follows_drafts: bool, newest: int
 ) -> None:
-    monkeypatch.setattr("node.runtime.parts.RELEASED", NEWEST - 1)
+    monkeypatch.setattr("node.runtime.wiring.RELEASED", NEWEST - 1)
     node = of_member("west", "node")
 
     async with node_status_of(tmp_path, make_genesis(), "west", node, draft_protocol=follows_drafts) as node_status:

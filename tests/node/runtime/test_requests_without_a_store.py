@@ -4,9 +4,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from node.network.peers import RequestRefusedError
+from node.hospital.vault.errors import DiskMissingError, RowDamagedError, VaultFullError
+from node.ledger.network.peers import RequestRefusedError
 from node.runtime.supervision import despite_vault_faults
-from node.vault.errors import DiskMissingError, RowDamagedError, VaultFullError
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,8 @@ from pathlib import Path
 import pytest
 
 from node.config import BucketSettings, Config, ConfigError, Home, parse_config
+from node.hospital.vault.errors import VaultUnreachableError
 from node.runtime.vaults import open_bucket
-from node.vault.errors import VaultUnreachableError
 from tests.support.object_store import ACCESS_KEY_ID, CREDENTIALS, SECRET_ACCESS_KEY
 
 FROM_ENVIRONMENT = {"AWS_ACCESS_KEY_ID": ACCESS_KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET_ACCESS_KEY}

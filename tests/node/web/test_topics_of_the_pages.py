@@ -4,7 +4,7 @@ import json
 import subprocess
 
 from caretrace.protocol.codes import SENSITIVITIES, labels_meant
-from node.fhir.topics import RULES
+from node.formats.analysis.sensitive_topics import RULES
 from tests.support.source_tree import ROOT
 
 TABLES = """

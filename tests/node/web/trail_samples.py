@@ -12,7 +12,7 @@ from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
-from node.views.rendering import show_id
+from node.ledger.views.rendering import show_id
 from storage.ledger import TrailPages
 from tests.support.chain import NAMES
 from tests.support.council import Council, organisation

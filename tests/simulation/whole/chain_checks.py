@@ -8,8 +8,8 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import decode_transaction
 from consensus.pbft.state import MESSAGE, RECORD, ViewChange, epoch_of
 from consensus.votes import Proposal, Vote, VoteRecord, proposal_vote
-from node.replication.chain import NewBlock
-from node.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
+from node.ledger.replication.chain import NewBlock
+from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
 from node.runtime.replica import Replica
 from tests.simulation.ledger_checks import ViolationError
 from tests.simulation.whole.world import World

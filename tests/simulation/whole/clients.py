@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import trio
 
 from caretrace.protocol.transaction import Transaction
-from node.execution.includable import Rejection
+from node.ledger.execution.includable import Rejection
 from node.runtime.replica import Replica
 from tests.simulation.whole.chain_checks import Checks
 from tests.simulation.whole.member import Member, NodeGoneError

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.block import decode_certified_block
 from caretrace.protocol.codec import encode
-from node.replication.wire import BLOCKS_ANSWER, BLOCKS_SERVICE, NEXT_BLOCKS_SERVICE
+from node.ledger.replication.wire import BLOCKS_ANSWER, BLOCKS_SERVICE, NEXT_BLOCKS_SERVICE
 from tests.simulation.whole.world import World
 
 

@@ -15,8 +15,8 @@ from caretrace.protocol.block import EngineName
 from caretrace.protocol.codec import Value
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
-from node.replication.chain import NewBlock
-from node.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE
+from node.ledger.replication.chain import NewBlock
+from node.ledger.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE
 from node.runtime.replica import Replica
 from tests.simulation.whole.chain_checks import Checks
 from tests.simulation.whole.disks import laid_under

@@ -10,8 +10,8 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.transaction import encode_body, encode_envelope, sign_body
 from caretrace.protocol.versions import NEWEST
-from node.mempool import Mempool
-from node.replication.peer_info import Program
+from node.ledger.mempool import Mempool
+from node.ledger.replication.peer_info import Program
 from node.runtime.ledger import opened, put_aside
 from node.runtime.replica import Identity, Replica
 from storage.database import DatabaseCorruptError, DatabaseError, DatabaseLostError

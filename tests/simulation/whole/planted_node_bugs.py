@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from consensus.engine import Effect, Persist
-from node.mempool import Mempool
-from node.replication import catch_up
-from node.replication.chain import Chain, NewBlock
-from node.replication.driver import Driver, StoredVotes
+from node.ledger.mempool import Mempool
+from node.ledger.replication import catch_up
+from node.ledger.replication.chain import Chain, NewBlock
+from node.ledger.replication.driver import Driver, StoredVotes
 from storage import accepted_log
 from storage.accepted_log import AcceptedLog
 from storage.ledger import Ledger

@@ -1,4 +1,4 @@
-"""A node's side of the simulated network, for one life: what ``node.network.host`` is over libp2p."""
+"""A node's side of the simulated network, for one life: what ``node.ledger.network.host`` is over libp2p."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Sequence
 from contextlib import asynccontextmanager
@@ -7,7 +7,7 @@ from itertools import count
 
 import trio
 
-from node.network.peers import (
+from node.ledger.network.peers import (
     NO_SUCH_SERVICE,
     Peer,
     PeerFaultError,
@@ -22,7 +22,7 @@ from tests.simulation.whole.wires import Wires
 from tests.simulation.whole.world import speaker
 
 REQUESTS = "request"
-# As in ``node.network``: bytes from the peer extend a request's deadline, up to a limit.
+# As in ``node.ledger.network``: bytes from the peer extend a request's deadline, up to a limit.
 BYTES_FOR_A_SECOND = 16 * 1024
 TIMEOUTS_MAX = 12
 

@@ -5,7 +5,7 @@ import trio
 
 from caretrace.protocol.block import EngineName
 from consensus.replica import Replica
-from node.replication import driver
+from node.ledger.replication import driver
 from tests.simulation.whole.bursts import VALIDATORS, Burst, live_through_burst, play, seconds_of, watch_burst
 from tests.simulation.whole.costs import MBIT, Hardware
 from tests.simulation.whole.replay_whole import first_cause

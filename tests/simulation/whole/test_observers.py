@@ -13,9 +13,9 @@ from caretrace.protocol.transaction import derived_id
 from consensus.pbft import state as pbft
 from consensus.raft import state as raft
 from consensus.votes import Proposal, Vote
-from node.replication.catch_up import AVOID_S, SURVEY_EVERY_S
-from node.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
-from node.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE, TRANSACTIONS_TOPIC, BlocksAnswer
+from node.ledger.replication.catch_up import AVOID_S, SURVEY_EVERY_S
+from node.ledger.replication.driver import BLOCK_CHANNEL, VOTE_CHANNEL
+from node.ledger.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE, TRANSACTIONS_TOPIC, BlocksAnswer
 from tests.simulation.whole.forged_blocks import forge_blocks
 from tests.simulation.whole.many_members import ManyMembers
 from tests.support.small_ledger import of_member, service

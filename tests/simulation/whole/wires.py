@@ -2,7 +2,8 @@
 
 What two ports exchange on one channel of one connection arrives in order and once, or not at all; when a connection
 ends, all that is on its way is lost, and both sides are told when the next one stands. A link that is held back only
-one way keeps its letters until it is let go, or until the silence ends the connection, as ``node.network`` would.
+one way keeps its letters until it is let go, or until the silence ends the connection, as ``node.ledger.network``
+would.
 """
 
 from collections import Counter

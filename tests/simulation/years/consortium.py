@@ -13,8 +13,8 @@ from caretrace.protocol.members import Admit, Change, FirstChange, Propose, Prop
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id, encode_envelope, sign_body
 from caretrace.protocol.transaction import encode_body as encode_call
-from node.contracts.entries import PROPOSALS
-from node.member.custodian import outcome_of
+from node.hospital.member.custodian import outcome_of
+from node.ledger.contracts.entries import PROPOSALS
 from tests.simulation.years.sites import Calendar, Site
 from tests.support.chain import NAMES
 from tests.support.small_ledger import Actor

@@ -17,8 +17,8 @@ from caretrace.protocol.members import (
     Succeed,
     Upgrade,
 )
-from node.contracts.entries import MEMBERS
-from node.contracts.protocol import version_in_force
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.protocol import version_in_force
 from tests.simulation.whole.signed_calls import remembered_signatures
 from tests.simulation.whole.steady_trio import run_steadily
 from tests.simulation.whole.whole_network import memory_folder, node_logs

@@ -12,9 +12,9 @@ from caretrace.protocol.people import ChooseMember, EnrolPractitioner, Follow, R
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import derived_id
-from node.contracts.entries import RECORDS
-from node.member.custodian import WithheldError
-from node.records.deposits import About
+from node.hospital.member.custodian import WithheldError
+from node.hospital.records.uploads import About
+from node.ledger.contracts.entries import RECORDS
 from tests.simulation.years.consortium import Consortium
 from tests.simulation.years.sites import Site
 from tests.support.hospitals import blob_of, content_of, read

@@ -19,14 +19,14 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.invite import INVITE_VERSION, Contact, Invite, sign_invite
 from caretrace.protocol.signatures import public_key_of
 from cli.home import NewHome, appoint, create_home
-from node.backup.backups import adopt, create, restore
-from node.backup.sets import Backups
 from node.config import Home, load_config
-from node.network.peers import Peer
-from node.runtime import parts, process
+from node.hospital.backup.backups import adopt, create, restore
+from node.hospital.backup.sets import Backups
+from node.hospital.vault.vault import Vault
+from node.ledger.network.peers import Peer
+from node.runtime import process, wiring
 from node.runtime.ledger import opened
 from node.runtime.supervision import locked
-from node.vault.vault import Vault
 from storage import vote_log
 from tests.simulation.whole.disks import HALF_BYTES
 from tests.simulation.whole.machine import Machine
@@ -94,8 +94,8 @@ def simulated(calendar: Calendar, names: tuple[str, ...], *, has_http: bool = Fa
     """Give nodes the calendar's time and simulated wires. They get no signals, and only with ``has_http`` a socket."""
     wires = KeyedWires(calendar, names, Weather())
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(parts, "time", SimpleNamespace(time_ns=lambda: calendar.wall_ms() * 1_000_000))
-        patch.setattr(parts, "Network", lambda name, seed, *_, **__: KeyedPort(name, seed, wires))
+        patch.setattr(wiring, "time", SimpleNamespace(time_ns=lambda: calendar.wall_ms() * 1_000_000))
+        patch.setattr(wiring, "Network", lambda name, seed, *_, **__: KeyedPort(name, seed, wires))
         if not has_http:
             patch.setattr(process, "_servers", lambda *_: ([], []))
         patch.setattr(process, "_handle_signals", _ignore_signals)
@@ -111,7 +111,7 @@ class Site:
         self.name = name
         self.home = Home(folder / name)
         self.officers = [organisation(name)]
-        self.node: parts.Parts | None = None
+        self.node: wiring.Parts | None = None
         self._calendar = calendar
         self._nursery = nursery
         self._backups, self._backup_key = Backups(folder / f"{name}-backups"), x25519.Identity.generate()
@@ -152,7 +152,7 @@ class Site:
             while True:
                 with opened(home.resolve(config.data), genesis, public_key_of(secrets["node"])) as disk:
                     invite = process._invite_of(home)
-                    self.node = node = parts.Parts(
+                    self.node = node = wiring.Parts(
                         home, config, genesis, secrets, disk, older_encryption=older, invite=invite
                     )
                     try:

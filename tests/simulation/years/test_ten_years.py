@@ -12,8 +12,8 @@ tests/compatibility has the older ones. The seed fixes the story, but keys and n
 import pytest
 from msgspec.structs import replace
 
-from node.contracts import access
-from node.contracts.entries import present_name
+from node.ledger.contracts import access
+from node.ledger.contracts.entries import present_name
 from node.runtime import adoptions
 from tests.simulation.whole.replay_whole import first_cause
 from tests.simulation.years.decade import Decade, live

@@ -27,11 +27,11 @@ from caretrace.protocol.members import AssignPrefix, SetTreating, Succeed, Upgra
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from cli.main import caretrace
 from node.config import load_config
-from node.contracts.entries import RECORDS
-from node.contracts.own_log import SEALS
-from node.contracts.protocol import version_in_force
-from node.contracts.record_state import load_versions
-from node.records.deposits import About
+from node.hospital.records.uploads import About
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.log_checkpoints import SEALS
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import load_versions
 from tests.simulation.whole.signed_calls import remembered_signatures
 from tests.simulation.whole.steady_trio import run_steadily
 from tests.simulation.whole.whole_network import memory_folder, node_logs

@@ -21,7 +21,7 @@ import { productName, someOf } from './goods.js';
  * @property {Task[]} tasks
  */
 
-const OWN_WARD = 'Counter'; // As in node/supply_chain/dispensing.py.
+const OWN_WARD = 'Counter'; // As in node/hospital/supply_chain/dispensing.py.
 
 /** @param {Recall} recall */
 export const openTasks = ({ tasks }) => tasks.filter(({ done }) => !done).length;

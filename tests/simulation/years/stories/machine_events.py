@@ -2,8 +2,8 @@
 
 from caretrace.protocol.members import ReplaceKeys, Upgrade
 from caretrace.protocol.versions import NEWEST
-from node.contracts.protocol import version_in_force
-from node.source.followers import CHECK_S
+from node.hospital.ehr.workers import CHECK_S
+from node.ledger.contracts.protocol import version_in_force
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
 from tests.simulation.years.stories.model import Person
 from tests.simulation.years.stories.patient_events import name_options, named_file

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from dataclasses import replace
 
-from node.contracts.protocol import version_in_force
+from node.ledger.contracts.protocol import version_in_force
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, Person
 from tests.simulation.years.stories.scene import Scene, event
 from tests.simulation.years.stories.ways_out import file_at

@@ -7,16 +7,16 @@ import pytest
 from msgspec.structs import replace
 
 from cli.commands.patient import export
-from node.contracts.signers import is_unclaimed
-from node.gateway import incomplete
-from node.people import unclaimed
-from node.people.other_files import OtherFiles, PersonsFiles
-from node.people.tombstone_exchange import TombstoneExchange
-from node.records.clearance import Clearance
-from node.records.closures import Closures
-from node.source import ehr
-from node.source.coverage import Coverage
-from node.source.merges import Merges
+from node.hospital.ehr import ehr
+from node.hospital.ehr.coverage import Coverage
+from node.hospital.ehr.merges import Merges
+from node.hospital.people import unclaimed
+from node.hospital.people.linked_charts import OtherFiles, PersonsFiles
+from node.hospital.people.tombstone_exchange import TombstoneExchange
+from node.hospital.records.chart_holds import Closures
+from node.hospital.records.release_policy import Clearance
+from node.ledger.contracts.signers import is_unclaimed
+from node.servers.gateway import incomplete
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 BUGS: dict[str, Plant] = {}

@@ -20,11 +20,11 @@ from caretrace.client import http
 from caretrace.keys import encryption
 from caretrace.keys.did import encode_did
 from caretrace.protocol import genesis
-from node.api import signatures
-from node.people import patient_names
-from node.records import held_records
-from node.replication import driver
-from node.vault import store
+from node.hospital.people import patient_index
+from node.hospital.records import held_records
+from node.hospital.vault import store
+from node.ledger.replication import driver
+from node.servers.api import signatures
 from storage.ledger import Ledger
 from tests.simulation.decoded_once import decoded_once
 from tests.simulation.years.stories.model import BIRTH_DATES
@@ -132,4 +132,4 @@ def _remember_rows(patch: pytest.MonkeyPatch) -> None:
 
 def _skip_days_without_births(patch: pytest.MonkeyPatch) -> None:
     """A successor finds its predecessor's patients by looking up each day of more than a century."""
-    patch.setattr(patient_names, "_birth_dates", lambda _: BIRTH_DATES)
+    patch.setattr(patient_index, "_birth_dates", lambda _: BIRTH_DATES)

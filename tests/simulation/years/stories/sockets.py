@@ -17,10 +17,10 @@ import trio
 
 from caretrace.client import many_reads
 from caretrace.client.http import Connection, DistantConnection, UnixConnection
-from node import outbound
-from node.api.replies import ProblemError
-from node.gateway.token_socket import Answer, Connections
+from node import http_client
 from node.runtime import process
+from node.servers.api.responses import ProblemError
+from node.servers.gateway.token_socket import Answer, Connections
 from tests.simulation.years.stories.turns import Turns
 from tests.support.mock_ehr import Response
 
@@ -86,7 +86,7 @@ class Sockets:
             patch.setattr(DistantConnection, "connect", lambda self: connect(self, self.port))
             patch.setattr(Connections, "exchange", lambda own, *more, **named: self._pass_on(own._path, *more, **named))
             patch.setattr("http.client.parse_headers", _read_headers)
-            patch.setattr(outbound, "send", self._send_out)
+            patch.setattr(http_client, "send", self._send_out)
             patch.setattr(time, "sleep", lambda seconds: self._turns.wait_for(partial(trio.sleep, seconds)))
             patch.setattr(many_reads, "ThreadPoolExecutor", lambda _: _OneAfterAnother())
             yield

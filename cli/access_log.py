@@ -1,0 +1,593 @@
+"""A hospital's own log: checks it against its seals, and shows it to a patient beside the trail."""
+
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgspec
+
+from caretrace.answers.access_log import EhrLook, LogCoverage, LogLook, LookPage, RepeatLook, SourceDays
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json, as_answer, as_page
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.client.trail import Query
+from caretrace.client.wallet import Key
+from caretrace.keys.did import encode_did
+from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
+from caretrace.protocol.signatures import sign
+from caretrace.protocol.study import EXPORT_ACTION, name_export
+from cli.command import Answer
+from cli.layout import purpose_words, short, table, to_the_second
+from cli.local_time import Zone, hospital_zone, local_time, time_cell, with_local_times, zone_title
+from cli.lookup import actor, actor_of, whom_to_ask
+from cli.summary import Summary, counted
+from cli.trail_forms import GROUNDS, ShownLine, as_csv, as_spreadsheet, line_in, outcome, settle
+from node.hospital.access_log.entries import (
+    LEDGER,
+    LIST,
+    MARK,
+    MISFILED_READ,
+    OFFICES_SOURCE,
+    OTHER_FILE,
+    OWN_SOURCE,
+    REPEAT,
+    CheckedLog,
+    Line,
+    LogMismatchError,
+    LogPage,
+    Row,
+    check_log,
+    entry_of,
+    fold,
+    is_access,
+    pass_message,
+)
+
+# --- Checking a log ---------------------------------------------------------------------------------------------------
+
+
+_REPEAT_FIELDS = ("time", "actor", "member", "record", "access", "purpose", "seal")
+_REPEAT_COLUMNS = ("ACTOR", "MEMBER", "RECORD", "PURPOSE", "TIMES", "SEALED")
+
+
+class Repeats(NamedTuple):
+    """A patient's part of one member's log: the pages with their proofs, and the result of their check."""
+
+    pages: list[LogPage]
+    checked: CheckedLog
+    openings: list[tuple[Line, int | None]]
+    """Each repeated opening, with the number of its seal."""
+
+    @property
+    def entries(self) -> list[Json]:
+        """The openings as JSON, with the names of their readers."""
+        people = {who: about for page in self.pages for who, about in page.people.items()}
+        return [{**people.get(line.who, {}), **_repeat_entry(line, seal)} for line, seal in self.openings]
+
+    @property
+    def fields(self) -> Json:
+        """The whole answer as JSON."""
+        first, closed = self.pages[0], None if self.checked.closed_ms is None else rfc3339(self.checked.closed_ms)
+        return {"member": first.member, "entries": self.entries, "closed": closed, "lost_seals": first.lost}
+
+
+def show_repeats(session: Session, did: str, query: Query, form: str) -> Answer:
+    """Answer with the openings that reused a permit, for records at this node's member.
+
+    Raises:
+        CareTraceError: the lines do not match the member's seals, or the format is FHIR.
+    """
+    if form == "fhir":
+        raise usage_error("--repeats has no FHIR form", "--format table, json, csv or excel")
+    settle(form)
+    found = fetch_repeats(session, did, query)
+    fields, entries, zone = found.fields, found.entries, hospital_zone(session)
+    if form == "csv":
+        return Answer(fields, as_csv(with_local_times(entries, zone), _REPEAT_FIELDS))
+    if form == "excel":
+        return Answer(fields, data=as_spreadsheet(with_local_times(entries, zone), _REPEAT_FIELDS))
+    titles = (*(f"{each} ({zone_title(zone)})" for each in ("FIRST", "LAST")), *_REPEAT_COLUMNS)
+    listed = table(titles, _repeat_rows(session, found), f"{found.pages[0].member} lists no repeated openings")
+    return Answer(fields, "\n".join([listed, "", *_repeat_findings(found)]) + whom_to_ask(entries)).headed(
+        f"Found {counted(len(entries), 'repeated opening')}."
+    )
+
+
+def fetch_repeats(session: Session, did: str, query: Query) -> Repeats:
+    """Fetch the repeated openings of a period from the node's own log, and check them against its seals.
+
+    Raises:
+        CareTraceError: the node cannot show its log, or the lines do not match its seals.
+    """
+    pages = log_pages(session, REPEATED_OPENINGS.path(did=did))
+    first = pages[0]
+    checked = _checked_log(session, first.member, pages)
+    lines = [(line, part.seal.number) for part in reversed(checked.sealed) for line in part.lines]
+    openings = [
+        (line, seal)
+        for line, seal in (*lines, *((line, None) for line in first.waiting))
+        if line.source == OWN_SOURCE and _is_within(rfc3339(line.time_ms), query)
+    ]
+    return Repeats(pages, checked, openings)
+
+
+def log_pages(session: Session, path: str, **query: object) -> list[LogPage]:
+    """Fetch all pages of a patient's part of a log.
+
+    Raises:
+        CareTraceError: the node cannot show them.
+    """
+    pages = [session.node.get(path, LogPage, **query)]
+    while (start := pages[-1].next) is not None:
+        pages.append(page := session.node.get(path, LogPage, **query, seal=start))
+        if page.next is not None and page.next >= start:
+            raise CareTraceError("node.bad_answer", "the pages of the log do not end", exit_code=Exit.UNVERIFIED)
+    return pages
+
+
+def _checked_log(session: Session, member: str, pages: Sequence[LogPage]) -> CheckedLog:
+    """Check that the pages match a member's seals.
+
+    Raises:
+        CareTraceError: they do not.
+    """
+    if pages[0].member != member:
+        raise _mismatch(member, "the proof is of another member")
+    try:
+        return check_log(pages, session.verify)
+    except LogMismatchError as error:
+        raise _mismatch(member, str(error)) from None
+
+
+def _is_in_use(page: LogPage) -> bool:
+    return bool(page.sealed) or any(line.source != OFFICES_SOURCE for line in page.waiting)
+
+
+def _mismatch(member: str, why: str) -> CareTraceError:
+    """Return the error for a log that differs from its seals."""
+    hint = f"tell the privacy officer of {member}: its log was changed or damaged after it was sealed"
+    message = f"the access log of {member} is not as it was sealed: {why}"
+    return CareTraceError(LogMismatchError.code, message, hint=hint, exit_code=Exit.UNVERIFIED)
+
+
+def _repeat_entry(line: Line, seal: int | None) -> Json:
+    record, _, access = line.what.partition(" ")
+    shown = {"time": rfc3339(line.time_ms), "actor": line.who, "record": record, "access": access}
+    return shown | {"purpose": line.purpose, "seal": seal}
+
+
+def _is_within(time: str, query: Query) -> bool:
+    """Tell whether a time in RFC 3339 UTC is in a period."""
+    return str(query.get("from") or time) <= time <= str(query.get("to") or time)
+
+
+def _repeat_rows(session: Session, found: Repeats) -> Iterator[list[object]]:
+    """Yield one row for each permit."""
+    permits: dict[tuple[str, str, str], list[tuple[int, int | None]]] = {}
+    for line, seal in found.openings:
+        permits.setdefault((line.who, line.what, line.purpose), []).append((line.time_ms, seal))
+    people = {who: about for page in found.pages for who, about in page.people.items()}
+    for (reader, what, purpose), same in permits.items():
+        about, sealed = people.get(reader, {}), sum(seal is not None for _, seal in same)
+        times = [time_cell(rfc3339(time_ms), hospital_zone(session)) for time_ms, _ in (same[0], same[-1])]
+        who = [actor_of(session.wallet, {**about, "actor": reader}), about.get("hospital") or about.get("member")]
+        yield [*times, *who, short(what.partition(" ")[0]), purpose, len(same), sealed]
+
+
+def _repeat_findings(found: Repeats) -> Iterator[str]:
+    """Say what was checked, and what was not."""
+    (page, *_), checked, openings = found
+    member, waiting = page.member, sum(seal is None for _, seal in openings)
+    if sealed := len(openings) - waiting:
+        yield f"Checked against the seals of {member} on the ledger: {sealed} of {len(openings)}."
+    if waiting:
+        yield f"Not checked, because not sealed yet: {waiting}. Nodes seal each hour, from protocol version 3 on."
+    if checked.closed_ms is None:
+        yield "Not checked: whether the newest openings are missing."
+    else:
+        closed = to_the_second(rfc3339(checked.closed_ms))
+        yield f"The seal of {closed} UTC names no opening that {member} has left out here."
+    for first, last in page.lost:
+        yield f"{member} no longer has its seals {first} to {last}. Any openings in them are missing here."
+    yield f"No seal shows what {member} has not logged. For records at another hospital, ask its node."
+
+
+# --- One list for a patient -------------------------------------------------------------------------------------------
+
+
+_PASS_S = 3600
+PAGE_ENTRIES = 1000
+_LIST_FIELDS = (
+    *("time", "origin", "actor", "actor_name", "actor_role", "member", "hospital", "action", "what", "record"),
+    *("category", "purpose", "outcome", "transaction", "line", "seal"),
+)
+"""The first columns of the list as CSV."""
+
+_LIST_COLUMNS = ("DAY (LOCAL)", "WHO", "HOSPITAL", "WHAT")
+_FOLDED = {None: "", "lists": "Lists of several patients, such as a ward list", "programs": "Programs"}
+_ACTS = {
+    "read": "opened your file",
+    "query": "searched your file",
+    "create": "added to your file",
+    "update": "changed your file",
+    "delete": "deleted from your file",
+    "export": "exported from your file",
+    "print": "printed from your file",
+}
+_OF_LEDGER = {
+    "list-records": "looked at the list of your records",
+    "hold-record": "got a copy of a record",
+    EXPORT_ACTION: "got your records for a study, without name or numbers, if you meet its criteria",
+    "declare-treatment": "declared that it treats you",
+    "end-treatment": "ended its treatment",
+}
+_NOT_COVERED = {
+    "no-log": "it sends no log of its own system to CareTrace",
+    "no-number": "it has linked no hospital number to this key. Ask it to do so",
+    "no-answer": "it did not answer. Try again later",
+    "not-asked": "it answers only if the patient or a delegate signs. Use --looks with their key in the wallet",
+}
+
+
+class _Comparison(msgspec.Struct, kw_only=True):
+    """How many lines of a log match its seals, and in which period the seals show that none is missing."""
+
+    closed: str | None
+    kept_from: str | None
+    sealed: int
+    waiting: int
+    lost_seals: tuple[tuple[int, int], ...]
+
+
+class _Log(LogCoverage, kw_only=True):
+    """With the result of comparing the log with its seals."""
+
+    checked: _Comparison | None = None
+
+
+_Look = ShownLine | EhrLook | RepeatLook
+
+
+def look_in(entry: Json) -> _Look:
+    """Read an entry of the list. The list itself keeps all fields, also those of newer nodes."""
+    origin = entry.get("origin")
+    if origin == LEDGER:
+        return line_in(entry)
+    return as_answer(entry, RepeatLook) if origin == REPEAT else as_answer(entry, EhrLook)
+
+
+def id_of(look: _Look) -> str:
+    """Return the transaction or the line that proves an access."""
+    return look.transaction if isinstance(look, ShownLine) else look.line
+
+
+def _log_looks(entries: Sequence[Json]) -> list[tuple[LogLook, Json]]:
+    return [(look, each) for each in entries if isinstance(look := look_in(each), LogLook)]
+
+
+@dataclass(kw_only=True)
+class OneList:
+    """A patient's entries, and which logs they cover. ``proofs`` has the checked pages by member and log."""
+
+    entries: list[Json] = field(default_factory=list)
+    logs: list[_Log] = field(default_factory=list)
+    patients: list[str] = field(default_factory=list)
+    is_whole: bool = True
+    is_withheld: bool = False
+    proofs: dict[tuple[str, str], list[LogPage]] = field(default_factory=dict)
+    zone: Zone = None
+
+    @property
+    def sentence(self) -> str:
+        """How many accesses it lists."""
+        return f"Found {counted(sum(len(row.entries) for row in self.rows), 'access', 'accesses')}."
+
+    @property
+    def rows(self) -> list[Row]:
+        """One row for each person and day in ``zone``."""
+        return fold(self.entries, lambda time: local_time(time, self.zone)[:10])
+
+    @property
+    def fields(self) -> Json:
+        """The list as JSON. The entries are in the order of the rows."""
+        rows = [{"day": row.day, "folded": row.folded, "entries": row.entries} for row in self.rows]
+        lacks = {"lacks_old_blocks": not self.is_whole, "withheld": self.is_withheld}
+        return {"looks": rows, "logs": msgspec.to_builtins(self.logs)} | {name: True for name in lacks if lacks[name]}
+
+
+def fetch_list(session: Session, path: str, query: Query) -> OneList:
+    """Fetch all pages of a list.
+
+    Raises:
+        CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
+    """
+    entries, logs, before = list[Json](), dict[object, _Log](), None
+    while True:
+        page, looks = as_page(
+            session.node.get(path, Json, **query, limit=PAGE_ENTRIES, before=before), LookPage, "looks"
+        )
+        covered = msgspec.convert(page.logs, list[_Log], from_attributes=True)
+        entries += [each for each in looks if each["origin"] != LEDGER or is_access(each)]
+        # A hospital that has missed one page has not answered.
+        logs |= {(each.member, each.patient): each for each in covered if not before or not each.names}
+        if page.next is None:
+            return OneList(
+                entries=entries,
+                logs=[*logs.values()],
+                patients=page.patients,
+                is_whole=page.history_from <= 1,
+                is_withheld=page.withheld,
+                zone=hospital_zone(session),
+            )
+        if before is not None and page.next >= before:
+            raise CareTraceError("node.bad_answer", "the pages of the list do not end", exit_code=Exit.UNVERIFIED)
+        before = page.next
+
+
+def _sign_pass(session: Session, key: Key, patient: str) -> str:
+    """Sign a pass, which shows for an hour that the patient or a delegate asks at this node."""
+    until_s = int(time.time()) + _PASS_S
+    message = pass_message(bytes.fromhex(session.status.chain_id), session.status.member, patient, until_s)
+    return f"{patient}.{encode_did(key.did)}.{until_s}.{sign(session.open(key)['signing'], message).hex()}"
+
+
+def own_query(session: Session, key: Key, patient: str) -> dict[str, str]:
+    """Return the query that says who lists a patient's records. Their own key, or a delegate's, leaves no line."""
+    # Over the network, the request's own signature says who asks.
+    return {} if session.caller else {"pass": _sign_pass(session, key, patient)}
+
+
+class AccessHistory:
+    """Asks one node for the list of one patient."""
+
+    def __init__(self, session: Session, did: str, *, signer: Key | None = None, may_prompt: bool = False) -> None:
+        """Other hospitals answer only with a signature of ``signer``, or of the patient's keys in the wallet.
+
+        ``may_prompt`` allows asking for their passphrases.
+        """
+        self._session = session
+        self._did = did
+        self._signer = signer
+        self._may_prompt = may_prompt
+        self._whose: Query = {"patient": did}
+
+    def fetch(self, query: Query, trail: Sequence[Json] | None = None, *, with_linked: bool = True) -> OneList:
+        """Fetch all pages. If the caller has the patient's ``trail`` already, the node sends only the rest.
+
+        Raises:
+            CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
+        """
+        self._sign()
+        trails = "all" if trail is None else "linked" if with_linked else "none"
+        found = fetch_list(self._session, LOOKS.path(), query | self._whose | {"trails": trails})
+        named = (name_export(line, self._did) for line in trail or ())
+        own = (line for line in named if line_in(line).patient in found.patients and is_access(line))
+        found.entries += [line | {"origin": LEDGER} for line in own]
+        return found
+
+    def _sign(self) -> None:
+        """Sign a pass for each of the patient's DIDs that another hospital may have lines of."""
+        session = self._session
+        try:
+            own = session.wallet.keys()
+        except (CareTraceError, OSError, RuntimeError):
+            return  # Without a wallet, the list says which hospitals were not asked.
+        keys = {encode_did(key.did): key for key in own}
+        first = session.node.get(LOOKS.path(), LookPage, patient=self._did, trails="none", before=0)
+        passes = []
+        for did in first.patients:
+            key = keys.get(did) or (self._signer or keys.get(session.caller or "") if did == self._did else None)
+            is_needed = did != self._did or any((each.patient, each.state) == (did, "not-asked") for each in first.logs)
+            if key and is_needed and (self._may_prompt or session.opens_silently(key)):
+                passes.append(_sign_pass(session, key, did))
+        self._whose["pass"] = passes
+
+    def check(self, found: OneList, query: Query) -> None:
+        """Check each log against its seals. The list then has the checked lines instead of those that the node listed.
+
+        Raises:
+            CareTraceError: a log does not match its seals, or its member stopped answering.
+        """
+        for each in found.logs:
+            results = [self._check_log(found, each, log, query) for log in each.logs]
+            if results:
+                # An office's look may begin a log. Until that is sealed, it proves no more than one that is not listed.
+                firsts = [found.proofs[each.member, log][0] for log in each.logs]
+                used = [result for result, page in zip(results, firsts, strict=True) if _is_in_use(page)]
+                closed = [result.closed or "" for result in used or results]
+                kept = [result.kept_from or "" for result in used or results]
+                each.checked = _Comparison(
+                    closed=min(closed) or None,
+                    kept_from=max(kept) if all(kept) else None,
+                    sealed=sum(result.sealed for result in results),
+                    waiting=sum(result.waiting for result in results),
+                    lost_seals=results[0].lost_seals,
+                )
+
+    def _check_log(self, found: OneList, about: _Log, log: str, query: Query) -> _Comparison:
+        member = about.member
+        pages = log_pages(self._session, SEALED_LOOKS.path(), **self._whose, member=member, log=log)
+        checked = _checked_log(self._session, member, pages)
+        listed = [(look, each) for look, each in _log_looks(found.entries) if (look.log, look.member) == (log, member)]
+        names = {name.digest: name.text for page in pages for name in page.names}
+        said = {look.line: each for look, each in listed}
+        roles = {look.actor: look.actor_role or "" for look, _ in listed}
+        whose = {"member": member, "hospital": about.hospital, "ask": about.ask, "patient": about.patient, "log": log}
+        parts = [(None, pages[0].waiting), *((part.seal.number, part.lines) for part in checked.sealed)]
+        lines = [(line, seal) for seal, some in parts for line in some if _is_within(rfc3339(line.time_ms), query)]
+        entries = [entry_of(line, seal, names.get(line.who), roles.get(line.who, "")) for line, seal in lines]
+        entries = [said.get(each["line"], {}) | whose | each for each in entries]
+        # Attack: a member adds a line later, and lists it with the number of an old seal.
+        first_kept = pages[0].kept_from.number if pages[0].kept_from else 0
+        if invented := [seal for seal, _ in _sealed(listed) - _sealed(_log_looks(entries)) if seal >= first_kept]:
+            raise _mismatch(member, f"it lists a line of seal {min(invented)}, but that seal does not have it")
+        found.entries = [each for each in found.entries if (each.get("log"), each["member"]) != (log, member)] + entries
+        found.proofs[member, log] = pages
+        sealed = sum(seal is not None for _, seal in lines)
+        closed, kept = (rfc3339(time_ms) if time_ms else None for time_ms in (checked.closed_ms, checked.kept_ms))
+        return _Comparison(
+            closed=closed, kept_from=kept, sealed=sealed, waiting=len(lines) - sealed, lost_seals=pages[0].lost
+        )
+
+    def proof(self, member: str, line: str) -> bytes:
+        """Fetch the proof of one line of the list. The caller checks it."""
+        asked: Json = self._whose | {"member": member, "line": line}
+        return self._session.node.get_bytes(PROOF_OF_LOOK.path(), **asked)
+
+
+def _sealed(looks: Sequence[tuple[LogLook, Json]]) -> Counter[tuple[int, str]]:
+    return Counter((look.seal, look.line) for look, _ in looks if look.seal is not None)
+
+
+def answer_list(session: Session, found: OneList, form: str, *, is_unfolded: bool) -> Answer:
+    """Answer with the list alone. CSV has a line for each entry."""
+    settle(form)
+    entries = [entry for row in found.rows for entry in row.entries]
+    entries = [each | {"mistaken": each["mistaken"]["reason"]} if "mistaken" in each else each for each in entries]
+    if form == "table":
+        text = show_list(session, found, is_unfolded=is_unfolded) + whom_to_ask(entries)
+        return Answer(found.fields, text).summarised(lambda: Summary(found.sentence, body=text, mark=None))
+    note, entries = "\n".join(_coverage(session, found)), with_local_times(entries, found.zone)
+    if form == "excel":
+        return Answer(found.fields, note=note, data=as_spreadsheet(entries, _LIST_FIELDS))
+    return Answer(found.fields, as_csv(entries, _LIST_FIELDS), note)
+
+
+def show_list(session: Session, found: OneList, *, is_unfolded: bool = False) -> str:
+    """Write the list for people: one row for each person and day, and then what it covers."""
+    rows, parts = found.rows, ["Who looked, the newest first"]
+    for folded, title in _FOLDED.items():
+        some = [row for row in rows if row.folded == folded]
+        if folded and some and not is_unfolded:
+            parts.append(f"{title}: {sum(len(row.entries) for row in some)}. --unfold shows them.")
+        elif some or not folded:
+            cells = [each for row in some for each in _cells(session, row, found.zone, is_unfolded=is_unfolded)]
+            parts.append(f"{title}\n{table(_LIST_COLUMNS, cells, 'No access is listed.')}".lstrip("\n"))
+    return "\n\n".join([*parts, "\n".join(_coverage(session, found))])
+
+
+def _cells(session: Session, row: Row, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:
+    looks = [(look_in(each), each) for each in row.entries]
+    head, fields = min(looks, key=lambda each: not isinstance(each[0], ShownLine))
+    deeds = Counter(_deed(look, each) for look, each in looks if "same_as" not in each)
+    said = "; ".join(deed if count == 1 else f"{deed} ({count} times)" for deed, count in deeds.items())
+    employer = head.actor_member if isinstance(head, RepeatLook) else None
+    yield [row.day, _who(session, head, fields), employer or head.hospital or head.member, said]
+    for look, each in looks if is_unfolded else ():
+        what = look.what if isinstance(look, EhrLook) else look.category
+        about = [_deed(look, each), what, purpose_words(look.purpose or ""), _proof_of(look)]
+        yield [f"  {local_time(look.time, zone)[11:]}", " ", " ", ", ".join(filter(None, about))]
+
+
+def _who(session: Session, look: _Look, entry: Json) -> str:
+    if not isinstance(look, EhrLook):
+        return actor_of(session.wallet, entry)
+    return actor(session.wallet, "", look.actor_name or f"name withheld (code {look.actor[:6]})", look.actor_role)
+
+
+_NOTICES = {
+    MISFILED_READ: "read a record of yours while it was in another file",
+    OTHER_FILE: "has a file without a key that may be yours; ask its desk",
+}
+
+
+def _deed(look: _Look, entry: Json) -> str:
+    """Say what somebody did, to follow their name."""
+    if mark := entry.get("mistaken"):
+        return f"listed by MISTAKE, as the hospital has said on {mark['day']}: {mark['reason']}"
+    if isinstance(look, RepeatLook):
+        return "opened a record again"
+    return _deed_in_ehr(look) if isinstance(look, EhrLook) else _deed_on_ledger(look)
+
+
+def _deed_in_ehr(look: EhrLook) -> str:
+    if look.action == MARK:
+        return f"marked a line as mistaken: {look.what}"
+    if look.source.endswith(OFFICES_SOURCE):
+        return _NOTICES.get(look.action) or ("saw you in a list" if look.what == LIST else f"saw your {look.what}")
+    deed = "saw you in a list" if look.what == LIST else _ACTS.get(look.action, "used your file")
+    return f"{deed if look.outcome == 'ok' else 'failed to access your file'} in the hospital's own system"
+
+
+def _deed_on_ledger(entry: ShownLine) -> str:
+    action, is_done = entry.action, entry.outcome == "ok"
+    if action == "emergency":
+        return "opened your records in an emergency" if is_done else "was refused an emergency"
+    if not is_done:
+        return f"was {outcome(entry)}"
+    if action == "read":
+        why = " in an emergency" if entry.emergency else GROUNDS.get(str(entry.ground), "")
+        return f"read a record{why}" if entry.served else f"was permitted to read a record{why}, and did not"
+    return _OF_LEDGER[action]
+
+
+def _proof_of(look: _Look) -> str:
+    if isinstance(look, ShownLine):
+        return f"transaction {short(look.transaction)}"
+    return f"line {look.line}{' (not sealed)' if look.seal is None else ''}"
+
+
+def _coverage(session: Session, found: OneList) -> Iterator[str]:
+    """Say which trails and logs the list covers, and what was checked of the logs."""
+    if found.patients:
+        yield f"Covered: accesses through CareTrace for {', '.join(map(session.wallet.shown, found.patients))}."
+    else:
+        yield "This number has no key, so nobody can read its records through CareTrace."
+    if found.is_withheld:
+        yield "Some accesses may be hidden from you."
+    if not found.is_whole:
+        yield "This node lacks old blocks. Ask the node of another member for earlier accesses."
+    for each in _relevant(found.logs):
+        hospital = each.hospital or each.member
+        whose = f" for {session.wallet.shown(each.patient or '')}" if len(found.patients) > 1 else ""
+        if each.state == "listed":
+            period = f"from {_look_time(each.since)} to {_look_time(each.until)} UTC"
+            has_gaps = ", except for the days below" * any(source.missing_days for source in each.sources)
+            yield f"Covered: the own system of {hospital}{whose}{has_gaps}. Its log has lines {period}."
+            yield from (f"  {delivered_days(source)}" for source in each.sources)
+        else:
+            yield f"Not covered: the own system of {hospital}{whose}, because {_NOT_COVERED.get(each.state)}."
+        if each.state == "listed" and each.names != "name":
+            withheld = "names" if each.names == "role" else "names and roles"
+            yield f"  It withholds {withheld}. Its reason: {each.reason or 'none given'}"
+        if each.logs:
+            yield from (f"  {sentence}" for sentence in _list_findings(session, each.checked))
+    yield "Only this hospital, your own, and those that have added records of yours are asked."
+
+
+def delivered_days(source: SourceDays) -> str:
+    """Say which days a source has delivered."""
+    gaps = ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in source.missing)
+    missing = f" No line has arrived for {source.missing_days} of these days, most recently {gaps}." * bool(gaps)
+    return f"{source.source} has delivered from {source.first} to {source.last}.{missing}"
+
+
+def _relevant(logs: Sequence[_Log]) -> list[_Log]:
+    """Leave out that a hospital has nothing under one key, if it has the patient's lines under another."""
+    listed = {each.member for each in logs if each.state == "listed"}
+    return [each for each in logs if each.state != "no-number" or each.logs or each.member not in listed]
+
+
+def _list_findings(session: Session, checked: _Comparison | None) -> Iterator[str]:
+    if session.status.protocol.version < 3:
+        yield "The ledger does not prove its lines: that needs protocol version 3."
+        return
+    if checked is None:
+        yield "Its lines were not checked. caretrace audit patient --prove compares them with the seals on the ledger."
+        return
+    yield f"Lines that match its seals: {checked.sealed}. Not sealed yet, so not checked: {checked.waiting}."
+    since = f" from {_look_time(checked.kept_from)}" if checked.kept_from else ""
+    if checked.closed:
+        yield f"Its seals{since} up to {_look_time(checked.closed)} UTC name no line that is missing here."
+    else:
+        yield "Not checked: whether the newest lines are missing. The last seal of each day shows that."
+    for first, last in checked.lost_seals:
+        yield f"It no longer has its seals {first} to {last}. Any lines in them are missing here."
+    yield "No seal covers roles, or shows what the hospital has not logged."
+
+
+def _look_time(text: str | None) -> str:
+    return (text or "")[:16].replace("T", " ")

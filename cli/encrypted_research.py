@@ -1,0 +1,304 @@
+"""The wallet's part of sealed research: it seals and opens a patient's choices, and fetches a researcher's tickets.
+
+A request names a patient together with a study only if the command needs that, because the node's operator can see it.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+import click
+import msgspec
+
+from caretrace.answers.study import StudyTicket
+from caretrace.client.errors import CareTraceError, Exit, hint_for
+from caretrace.client.http import Json, from_hex, part_of
+from caretrace.client.lookup import ask, fetch_state_receipt, find_id, said_long_ago
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.client.wallet import Key
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.consent import CHECK_READ, Check
+from caretrace.operations.people import OfPerson
+from caretrace.operations.study import RESEARCH, SEALED_CHOICES, SECRETS, TICKET, OneParticipant, OneReader
+from caretrace.protocol.codec import Bytes32, DecodeError
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import SEALED_SINCE, ResearchRule, SealedChoice, Ticket
+
+# These modules load `cryptography`, so the functions import them late.
+if TYPE_CHECKING:
+    from node.hospital.research.encrypted_rules import Choices, FiledStudy, FileView, ResearchFile
+
+
+E = TypeVar("E")
+
+
+class _EntryStart(msgspec.Struct, array_like=True):
+    """The first fields of an entry of the state (docs/reference/state.md)."""
+
+
+class _Person(_EntryStart):
+    kind: str
+    member: str
+
+
+class _Member(_EntryStart):
+    name: str
+    organisation_key: bytes
+    node_key: bytes
+    service_key: bytes
+    encryption_key: Bytes32
+
+
+class _Successor(_EntryStart):
+    member: str
+
+
+class _OpenStudy(_EntryStart):
+    study: Bytes32
+
+
+class _Proven(NamedTuple):
+    hospital_key: bytes
+    open_studies: set[bytes]
+
+
+def is_sealing(session: Session) -> bool:
+    """Tell whether the network's protocol version has sealed rules."""
+    return session.status.protocol.version >= SEALED_SINCE
+
+
+@contextmanager
+def opening() -> Iterator[None]:
+    """Turn a seal that does not open, or malformed content, into the error of a command."""
+    from caretrace.keys.encryption import SealError
+
+    try:
+        yield
+    except (SealError, DecodeError) as error:
+        raise CareTraceError(
+            error.code, f"the node's answer cannot be used: {error}", exit_code=Exit.UNVERIFIED
+        ) from None
+
+
+def _fetch_file(session: Session, patient: bytes, study: str | None = None) -> "ResearchFile":
+    """Fetch a patient's sealed choices with the open studies, and perhaps one more study."""
+    from node.hospital.research.encrypted_rules import RESEARCH_FILE
+
+    with opening():
+        file = RESEARCH_FILE.decode(session.node.get_bytes(SEALED_CHOICES.path(did=encode_did(patient)), study=study))
+        if file.patient != patient or (file.rule and not 0 < len(file.rule.choices) == len(file.rule.times_ms)):
+            raise DecodeError("bytes.malformed", "it is not this patient's file")
+    return file
+
+
+def fetch_with_study(session: Session, patient: bytes, text: str) -> tuple["ResearchFile", "FiledStudy"]:
+    """Fetch a patient's file, and find a study by its first letters. The node does not learn which open study it is."""
+    file, typed = _fetch_file(session, patient), text.strip().lower()
+    found = [each for each in file.studies if len(typed) > 2 and IdKind.STUDY.id(each.study).startswith(typed)]
+    if len(found) != 1:
+        typed = find_id(session, IdKind.STUDY, text)
+        file = _fetch_file(session, patient, typed)
+        found = [each for each in file.studies if each.study == IdKind.STUDY.parse(typed)]
+    if not found:
+        raise CareTraceError("node.bad_answer", f"the node's answer lacks {typed}", exit_code=Exit.UNVERIFIED)
+    return file, found[0]
+
+
+def research_of(session: Session, patient: bytes) -> Json:
+    """Return a patient's rule and studies. The wallet opens a sealed rule if it can, and so checks the hospital."""
+    found, fields = ask(session, RESEARCH, OfPerson(encode_did(patient)))
+    if not found.sealed or (file := _fetch_file(session, patient)).rule is None:
+        return fields
+    is_opened = found.sealed.opened
+    view = view_of(session, file, may_ask=not is_opened or sys.stdin.isatty())
+    shown = fields
+    if view.is_opened or not is_opened:
+        results, own = {each.study: each.results for each in found.studies}, view.show()
+        own.studies = [msgspec.structs.replace(each, results=results.get(each.study)) for each in own.studies]
+        shown = msgspec.to_builtins(own)
+    return shown | {"sealed": part_of(shown, "sealed", Json) | {"checked": view.is_opened}}
+
+
+def view_of(session: Session, file: "ResearchFile", *, may_ask: bool) -> "FileView":
+    """Open a file that has a sealed rule, with the wallet's key of the patient or of a delegate, as far as possible.
+
+    Ask for a passphrase only with ``may_ask``, and if no key opens without one.
+    """
+    from node.hospital.research.encrypted_rules import FileView
+
+    readers = [file.patient, *file.delegates]
+    keys = sorted((key for key in session.wallet.keys() if key.did in readers), key=lambda key: readers.index(key.did))  # noqa: SIM118
+    key = next(filter(session.opens_silently, keys), keys[0] if may_ask and keys else None)
+    return FileView(file, None if key is None else _open_choices(session, key, file), rfc3339)
+
+
+def _open_choices(session: Session, key: Key, file: "ResearchFile") -> "Choices | None":
+    """Open a patient's choices. A delegate, or a patient with a new key, gets their secrets from the hospital."""
+    keys, chain_id = [session.open(key)["sealing"]], session.genesis.chain_id
+    choices = file.open(keys, chain_id)
+    if file.rule is None or (choices is not None and choices.is_complete):
+        return choices
+    try:
+        found = ask(session, SECRETS, OneReader(encode_did(file.patient), encode_did(key.did)))[0].secrets
+    except CareTraceError as error:
+        if error.code != "research.unreachable":
+            raise
+        return choices
+    secrets = {from_hex(each.commitment): from_hex(each.sealed) for each in found}
+    return file.with_secrets(secrets).open(keys, chain_id)
+
+
+def seal_rule(session: Session, key: Key, rule: ResearchRule) -> SealedChoice:
+    """Seal a rule, with the patient's own verdict on each open study."""
+    from caretrace.protocol.study import permits
+
+    # The file is newer than the proof, so it lacks only studies that are closed now.
+    proven, file = _prove(session, key), _fetch_file(session, key.did)
+    earlier = _open_choices(session, key, file)
+    permitted = {each.study for each in file.studies if permits(rule, each.study, each)}
+    return _seal(session, key, proven, rule, permitted - set(earlier.withdrawn if earlier else ()), earlier)
+
+
+def seal_withdrawal(session: Session, key: Key, study: bytes, earlier: Iterable[bytes]) -> SealedChoice:
+    """Seal the id of a study that a patient leaves, after the ``earlier`` ones. This does not need their hospital."""
+    proven = _prove(session, key)
+    return _seal(session, key, proven, study, proven.open_studies - {study, *earlier})
+
+
+def _seal(
+    session: Session,
+    key: Key,
+    proven: _Proven,
+    said: ResearchRule | bytes,
+    permitted: set[bytes],
+    earlier: "Choices | None" = None,
+) -> SealedChoice:
+    from node.hospital.research.encrypted_rules import seal_choice
+
+    readers = [key.file.public["sealing"], proven.hospital_key]
+    verdicts = {study: study in permitted for study in proven.open_studies}
+    with opening():
+        return seal_choice(said, session.genesis.chain_id, key.did, readers, verdicts, earlier)
+
+
+class _ProvenState:
+    """Reads entries of the ledger's state with their proofs, and keeps the times of these."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self.times_ms = list[int]()
+
+    def entry(self, state_key: bytes, form: type[E]) -> E | None:
+        proven = fetch_state_receipt(self._session, state_key)[1]
+        self.times_ms.append(proven.header.time_ms)
+        return None if proven.value is None else msgspec.msgpack.decode(proven.value, type=form)
+
+    def member(self, name: str) -> _Member | None:
+        """Return the member that does the work of a name now."""
+        while successor := self.entry(b"successor/" + name.encode(), _Successor):
+            name = successor.member
+        return self.entry(b"member/" + name.encode(), _Member)
+
+
+def proven_service_key(session: Session, member: str) -> bytes:
+    """Return the key with which a member, or its successor, signs views.
+
+    Raises:
+        CareTraceError: the ledger has no such member.
+    """
+    found = _ProvenState(session).member(member)
+    if found is None:
+        raise CareTraceError("node.bad_answer", f"{member} is no member", exit_code=Exit.UNVERIFIED)
+    return found.service_key
+
+
+def _prove(session: Session, key: Key) -> _Proven:
+    """Fetch the key of a patient's hospital and the open studies, with proofs.
+
+    Attack: a node supplies a key of its own, to read the choice. Or the hospital's node hides a study, so that no lock
+    stops its ticket.
+    """
+    state = _ProvenState(session)
+    person = state.entry(b"person/" + key.did, _Person)
+    hospital = None if person is None else state.member(person.member)
+    if hospital is None:
+        raise CareTraceError("identity.unknown", f"{key.name} is not registered", hint=hint_for("identity.unknown"))
+    studies = {each.study for each in state.entry(b"open-studies/", list[_OpenStudy]) or ()}
+    if warning := said_long_ago(min(state.times_ms), session.genesis):
+        click.echo(f"note: the node has proved your hospital's key and the open studies. But {warning}", err=True)
+    return _Proven(hospital.encryption_key, studies)
+
+
+def fetch_standing(session: Session, study: str, patient: str) -> StudyTicket:
+    """Ask whether a patient takes part in a study, as its researcher."""
+    return ask(session, TICKET, OneParticipant(study, patient))[0]
+
+
+def ticket_in(session: Session, key: Key, standing: StudyTicket, study: str, patient: str) -> Ticket | None:
+    """Open a hospital's answer with the researcher's key; None if there is no ticket."""
+    from node.hospital.research.encrypted_rules import open_ticket
+
+    if standing.sealed is None:
+        return None
+    with opening():
+        sealed = from_hex(standing.sealed)
+        return open_ticket(session.open(key)["sealing"], sealed, IdKind.STUDY.parse(study), parse_did(patient))
+
+
+def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticket | None:
+    """Return the ticket that a read needs. Return None if it needs none, or would be refused even with one.
+
+    A ticket in a refused request would reveal a participant who was never read.
+    """
+    if not is_sealing(session):
+        return None
+    checked, _ = ask(session, CHECK_READ, Check(requester=encode_did(key.did), record=record, study=study))
+    if not checked.sealed:
+        return None
+    try:
+        standing = fetch_standing(session, study, checked.sealed.patient)
+    except CareTraceError as error:
+        # A consent that names the study permits the read without the patient's hospital.
+        if error.code == "research.unreachable" and checked.decision == "permit":
+            return None
+        raise
+    return ticket_in(session, key, standing, study, checked.sealed.patient)
+
+
+def decide_check(session: Session, question: Check) -> tuple[Json, str]:
+    """Ask the node for ``consent check``, and complete its answer with the wallet's keys. Also return a note."""
+    checked, answer = ask(session, CHECK_READ, question)
+    sealed = checked.sealed
+    fields = {name: value for name, value in answer.items() if name != "sealed"}
+    if not sealed or sealed.is_decided:
+        return fields, ""
+    takes_part = _takes_part(session, sealed.patient, question)
+    if takes_part is None and checked.decision != "permit":
+        note = f"This is refused unless the patient's sealed rule permits the study. The node of {sealed.member} knows."
+        return fields | {"decided_by": sealed.member}, note
+    return (
+        msgspec.to_builtins(sealed.if_participant) | {"height": checked.height or None} if takes_part else fields
+    ), ""
+
+
+def _takes_part(session: Session, patient: str, question: Check) -> bool | None:
+    """Find out with the key of the patient, a delegate or the researcher; None if the wallet has none of them."""
+    study = question.study
+    if question.asker:
+        file, filed = fetch_with_study(session, parse_did(patient), study)
+        if file.rule is not None and (view := view_of(session, file, may_ask=True)).is_opened:
+            return (part := view.show_part(filed)) is not None and part.takes_part
+    for key in session.wallet.keys():  # noqa: SIM118
+        if encode_did(key.did) == question.requester and session.caller in (None, question.requester):
+            return ticket_in(session, key, fetch_standing(session, study, patient), study, patient) is not None
+    return None
+
+
+def closed_note(member: str) -> str:
+    """Tell a user why neither the wallet nor this node can open a sealed rule."""
+    return (
+        "The rule is sealed, so studies may be missing. It opens with the key of the patient or a delegate. "
+        f"A delegate's key, or a new one, works only while {member} answers."
+    )

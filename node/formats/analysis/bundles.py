@@ -1,0 +1,236 @@
+"""Turns the entries of a Bundle into the contents of records. Imports and the gateway both do it here.
+
+A Binary and a Medication name no patient, and mean little alone. So each goes into the resources that refer to it: a
+letter and its PDF are one record, and a prescription names its medicine.
+"""
+
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from decimal import Decimal
+from itertools import count
+from typing import Any, NamedTuple
+
+import msgspec
+
+from node.formats.analysis.classification import security_labels
+from node.formats.analysis.identity_keys import (
+    INSERTED_FOR,
+    Json,
+    NamedResource,
+    addresses_in,
+    identifiers_in,
+    short_name,
+    with_addresses,
+    without_version,
+)
+from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.file_formats import is_markup
+
+PART_TYPES = frozenset({"Binary", "Medication"})
+INSERTED_BYTES_MAX = 256 << 20
+"""Attack: thousands of small resources refer to one large Binary."""
+_MEDICINES_MAX = 256
+_write = msgspec.json.Encoder(decimal_format="number").encode
+
+
+class BundleEntry(NamedTuple):
+    """A resource, its ``fullUrl`` as ``source``, and its type and id as ``name``."""
+
+    type: str
+    content: bytes
+    source: str | None
+    name: str
+
+
+class Insertion(NamedTuple):
+    """The new ``contents`` of resources, and for each inserted part one of its ``wholes``. Both are by position."""
+
+    contents: dict[int, bytes]
+    wholes: dict[int, int]
+
+
+def bundle_labels(meta: Any, resources: Iterable[Json]) -> list[str]:
+    """Return the labels of a Bundle that none of its resources has. Then each of them may be meant."""
+    stated = security_labels({"meta": meta})
+    carried = {label for each in resources for label in security_labels(each)} if stated else set()
+    return [label for label in stated if label not in carried]
+
+
+def insert_parts(entries: Sequence[NamedResource]) -> Insertion:
+    """Insert each Binary and Medication into the resources that refer to it, in whatever order they are listed.
+
+    Only JSON is changed. Numbers keep their digits. References to an inserted Binary lead to its letter.
+
+    Raises:
+        FhirError: the resources would become too large.
+    """
+    parts, done, added_bytes = _Parts(entries), Insertion({}, {}), 0
+    for place, entry in enumerate(entries if parts.places else ()):
+        if entry.type in PART_TYPES or is_markup(entry.content) or not parts.may_be_named_in(entry):
+            continue
+        resource = _read(entry.content)
+        used = [*parts.insert_medicines(resource, entry), *parts.insert_files(resource, entry)]
+        added_bytes += sum(len(entries[each].content) for each in used)
+        if added_bytes > INSERTED_BYTES_MAX:
+            detail = f"its resources would grow by more than {INSERTED_BYTES_MAX} bytes with the files that they name"
+            raise FhirError("fhir.not_enforced", "Bundle", detail)
+        if used and (content := _written(resource)):
+            done.contents[place] = content
+            done.wholes.update(dict.fromkeys(used, place))
+    for place, entry in enumerate(entries if done.wholes else ()):
+        # Earlier versions of a part go with it.
+        if entry.type in PART_TYPES and (newest := parts.places.get(entry.source or entry.name)) in done.wholes:
+            done.wholes.setdefault(place, done.wholes[newest])
+    letters = {
+        name: letter
+        for part, whole in done.wholes.items()
+        if entries[part].type == "Binary" and (letter := entries[whole].source or entries[whole].name)
+        for name in (entries[part].source, entries[part].name)
+        if name
+    }
+    for place, entry in enumerate(entries if letters else ()):
+        content = done.contents.get(place, entry.content)
+        if place not in done.wholes and (linked := with_addresses(content, letters)) != content:
+            done.contents[place] = linked
+    return done
+
+
+def inserted_medicine(content: bytes, reference: str) -> bytes | None:
+    """Return the Medication that was inserted for a reference; None if there is none, or it needs its ingredients."""
+    for each in values_at(_read(content), "contained"):
+        if isinstance(each, dict) and _tag_of(reference) in values_at(each, "meta.tag"):
+            return None if any(name.startswith("#") for _, name in _references(each)) else _written(each)
+    return None
+
+
+class _Parts:
+    """The Binaries and Medications of a Bundle. ``places`` has the newest version of each, by all of its names."""
+
+    def __init__(self, entries: Sequence[NamedResource]) -> None:
+        self._entries = entries
+        listed = ((place, each) for place, each in enumerate(entries) if each.type in PART_TYPES)
+        read = {place: _read(each.content) for place, each in listed if not is_markup(each.content)}
+        self._resources = {
+            place: each for place, each in read.items() if entries[place].type != "Binary" or "data" in each
+        }
+        self.places = dict[str, int]()
+        for place in sorted(
+            self._resources, key=lambda each: str([*values_at(read[each], "meta.lastUpdated")][:1] or "")
+        ):
+            entry = entries[place]
+            names = (entry.source, entry.name, *identifiers_in(entry.type, values_at(read[place], "identifier")))
+            self.places |= dict.fromkeys(filter(None, names), place)
+        self._contexts = {name: each for each in entries for name in (each.name, each.source) if name}
+
+    def may_be_named_in(self, entry: NamedResource) -> bool:
+        """Tell without parsing whether a resource may refer to a part."""
+        is_named = any(self._find(each, entry) is not None for each in addresses_in(entry.content))
+        return is_named or b'"medicationReference"' in entry.content
+
+    def insert_medicines(self, resource: Json, entry: NamedResource) -> list[int]:
+        """Let a resource contain the Medications that it refers to, and their ingredients. Return their positions."""
+        contained = [*values_at(resource, "contained")]
+        taken = {str(each.get("id")) for each in contained if isinstance(each, dict)}
+        # The ids must not depend on the Bundle, or the same prescription would look different each time.
+        free = (each for each in map("medication-{}".format, count(1)) if each not in taken)
+        ids, waiting = dict[int, str](), [resource]
+        for each in waiting:
+            for reference, name in [*_references(each)]:
+                place = self._find(name, entry)
+                if place is None or self._entries[place].type != "Medication":
+                    continue
+                if place not in ids:
+                    if len(ids) == _MEDICINES_MAX:
+                        detail = f"it refers to more than {_MEDICINES_MAX} Medications"
+                        raise FhirError("fhir.not_enforced", entry.name or entry.type, detail)
+                    ids[place] = next(free)
+                    waiting.append(_as_contained(_read(self._entries[place].content), ids[place], name))
+                reference["reference"] = f"#{ids[place]}"
+        if ids:
+            resource["contained"] = [*contained, *waiting[1:]]
+        return [*ids]
+
+    def insert_files(self, resource: Json, entry: NamedResource) -> list[int]:
+        """Put the data of Binaries into the attachments that link to them. Return their positions."""
+        used = []
+        for attachment in [each for each in _objects(resource) if isinstance(each.get("url"), str)]:
+            place = self._find(attachment["url"], entry)
+            if place is not None and self._entries[place].type == "Binary":
+                binary = self._resources[place]
+                _tag(resource, attachment.pop("url"))
+                attachment |= {name: binary[name] for name in ("contentType", "data") if name in binary}
+                self._pass_labels(binary, resource)
+                used.append(place)
+        return used
+
+    def _pass_labels(self, binary: Json, resource: Json) -> None:
+        """Give a resource the labels of its Binary, and of the resource that the Binary names as its context."""
+        context = self._contexts.get(str(next(values_at(binary, "securityContext.reference"), "")))
+        sources = [binary, *([_read(context.content)] if context and not is_markup(context.content) else [])]
+        own = [*values_at(resource, "meta.security")]
+        if more := [label for each in sources for label in values_at(each, "meta.security") if label not in own]:
+            resource["meta"] = _meta_of(resource) | {"security": own + more}
+
+    def _find(self, reference: str, entry: NamedResource) -> int | None:
+        """Return the position of the part that a reference names. A relative one means the entry's own server first."""
+        name = without_version(reference).removeprefix("/")
+        server = (entry.source or "").rpartition(f"/{entry.type}/")[0]
+        if (place := self.places.get(f"{server}/{name}", self.places.get(name))) is not None:
+            return place
+        # Exports without a ``fullUrl`` still refer by the whole address. The same id at another server is not meant.
+        place = self.places.get(short_name(name))
+        return None if place is None or (self._entries[place].source or "").startswith("http") else place
+
+
+def _references(resource: Json) -> Iterator[tuple[Json, str]]:
+    """Yield each Reference with the name that it uses. A medicine may be named by its identifier alone."""
+    for each in _objects(resource):
+        if isinstance(each.get("reference"), str):
+            yield each, each["reference"]
+        if isinstance(medicine := each.get("medicationReference"), dict) and "reference" not in medicine:
+            yield from ((medicine, name) for name in identifiers_in("Medication", [medicine.get("identifier")]))
+
+
+def _as_contained(medicine: Json, own_id: str, reference: str) -> Json:
+    """Return a Medication as another resource may contain it."""
+    meta = {name: each for name, each in _meta_of(medicine).items() if name not in ("versionId", "lastUpdated")}
+    contained = medicine | {"id": own_id, "meta": meta}
+    _tag(contained, reference)
+    return contained
+
+
+def _tag(resource: Json, reference: str) -> None:
+    """Note which reference was replaced. If the part is a record too, labels and exclusions still reach it."""
+    tags, tag = [*values_at(resource, "meta.tag")], _tag_of(reference)
+    resource["meta"] = _meta_of(resource) | {"tag": tags if tag in tags else [*tags, tag]}
+
+
+def _tag_of(reference: str) -> Json:
+    return {"system": INSERTED_FOR, "code": without_version(reference)}
+
+
+def _meta_of(resource: Json) -> Json:
+    return resource["meta"] if isinstance(resource.get("meta"), dict) else {}
+
+
+def _objects(resource: Json) -> Iterator[Json]:
+    within: list[Any] = [resource]
+    for each in within:
+        if isinstance(each, dict):
+            yield each
+            within += each.values()
+        elif isinstance(each, list):
+            within += each
+
+
+def _read(content: bytes) -> Json:
+    resource: Json = json.loads(content, parse_float=Decimal, parse_constant=str)
+    return resource
+
+
+def _written(resource: Json) -> bytes | None:
+    """Return a resource as JSON; None if a text ends in the middle of an emoji. Its parts then stay records."""
+    try:
+        return _write(resource)
+    except UnicodeEncodeError:
+        return None

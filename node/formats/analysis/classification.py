@@ -1,0 +1,587 @@
+"""Decides how a FHIR R4 resource is filed as a record: patient, categories, days, sensitivity and version.
+
+All imports use ``classify``. It is pure, reports its guesses, and refuses a resource if it cannot decide.
+"""
+
+import json
+import re
+from calendar import monthrange
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from caretrace.protocol.codes import (
+    CATEGORIES,
+    CONFIDENTIALITY,
+    LOINC,
+    SENSITIVITIES,
+    labels_including,
+    sensitivities_of,
+)
+from caretrace.protocol.record import YEAR_MIN
+from node.formats.analysis.contents import Contents, contents_of
+from node.formats.analysis.sensitive_topics import GENETICS, statements_of, topics_of
+from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, objects_of, values_at
+from node.formats.fhir.file_formats import UNREADABLE, in_r4
+from node.formats.fhir.patient_matching import PatientNames, contained_in, patient_numbers, require_subject
+from node.formats.text_extraction import text_in
+
+# --- Classification ---------------------------------------------------------------------------------------------------
+
+
+# What lies in a record beside what it says: the tube, the pill, who wrote it.
+_BESIDE = frozenset(
+    {"Binary", "Device", "DeviceMetric", "Medication", "Provenance", "Questionnaire", "ServiceRequest", "Specimen"}
+)
+PEOPLE_AND_PLACES = frozenset(
+    {"Patient", "Practitioner", "PractitionerRole", "Organization", "Location", "RelatedPerson", "Person", "Group"}
+)
+# Every element by which R4 says that a resource was entered in error.
+_STATUSES = ("status", "docStatus", "legalState", "lifecycleStatus", "operationalStatus", "verificationStatus")
+# Elements to which R4 gives the type Attachment, beside those that are called so, such as ``contentAttachment``.
+_ATTACHMENTS = frozenset({"content", "form", "image", "presentedForm"})
+_OF_ATTACHMENTS = frozenset({"contentType", "data", "_data", "hash", "size", "title"})
+LABEL_GUESSES = {
+    code: f"it has no label and seems to be about {meaning}, so it is labelled {code}"
+    for code, (_, meaning) in SENSITIVITIES.items()
+}
+"""The message about a guessed label."""
+UNREAD = "not all of it is text that can be read, as in a scan: label it yourself if it is sensitive"
+SHUT = "a document in it cannot be read ({}), so it is filed so that every exclusion applies"
+NOT_COMPARED = (
+    "the patient in the document was not compared, because this hospital knows neither the number nor a name or birth "
+    "date to compare with: check it yourself"
+)
+NO_CONTENT = "an attachment without data and url"
+"""Stands for the address of a missing document that has none."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Classification:
+    """How a record is filed.
+
+    Attributes:
+        categories: all of them, the strictest first.
+        first_day: the earliest day it is about (YYYY-MM-DD), empty if unknown.
+        last_day: the latest, ``9999-12-31`` while it lasts.
+        labels: the sensitivities on it, and on what lies in it; those too that were guessed.
+        guessed_labels: those that only its words or codes speak for, and ``genetics`` if that category is guessed so.
+        labels_left_out: other security labels.
+        is_withdrawn: its source says that it was entered in error.
+        missing: the addresses of documents that did not come with it, or ``NO_CONTENT``.
+        guesses: what the resource does not say itself, in words.
+    """
+
+    categories: tuple[str, ...]
+    first_day: str = ""
+    last_day: str = ""
+    labels: tuple[str, ...] = ()
+    guessed_labels: tuple[str, ...] = ()
+    labels_left_out: tuple[str, ...] = ()
+    is_withdrawn: bool = False
+    missing: tuple[str, ...] = ()
+    guesses: tuple[str, ...] = ()
+
+    @property
+    def days(self) -> str | None:
+        """The day, or the first and the last with a slash between them; None if unknown."""
+        return (self.first_day or None) if self.first_day == self.last_day else f"{self.first_day}/{self.last_day}"
+
+
+@dataclass(frozen=True, slots=True)
+class StatedFacts:
+    """What a person, or the Bundle around it, says of a record. It adds to what the record says of itself.
+
+    ``not_about`` are topics, by their labels or ``genetics``, that a person has denied: they are not guessed.
+    """
+
+    categories: tuple[str, ...] = ()
+    days: tuple[str, str] | None = None
+    labels: tuple[str, ...] = ()
+    not_about: tuple[str, ...] = ()
+
+
+NOTHING_STATED = StatedFacts()
+_Objects = Iterable[tuple[str, dict[str, Any]]]
+
+
+def classify(
+    resource: dict[str, Any], patient: PatientNames | None, year_max: int, stated: StatedFacts = NOTHING_STATED
+) -> Classification:
+    """Decide how a resource is filed as a record of a patient.
+
+    Without ``patient`` its subject is not compared: the caller has named the patient. Years after ``year_max`` count
+    as unknown. Documents in its attachments count like files of their own.
+
+    Raises:
+        FhirError: ``fhir.other_patient``, unless it is provably about this patient.
+    """
+    resource = in_r4(resource)
+    contained = contained_in(resource)
+    if patient and resource.get("resourceType") == "Bundle":
+        patient = patient.within(resource)
+    guesses = [require_subject(resource, patient, contained)] if patient else []
+    contents = contents_of(resource)
+    documents = [in_r4(each) for each in contents.documents]
+    days, (names, category_guess, is_default) = days_of(resource, year_max), _categories_of(resource)
+    within, attached = _clinical(contents.own[1:]), _clinical(contents.attached)
+    if not days.first and documents and not contents.has_loose_files:
+        days = _days_of_all([days_of(each, year_max) for each in documents])
+    days = spanning(days, [days_of(each, year_max) for each in (*within, *attached)])
+    if stated.days:
+        days = joined(days, stated.days)
+    if stated.categories:
+        names, category_guess = (stated.categories, "") if is_default else (stated.categories + names, category_guess)
+    for each in within:
+        if patient:
+            require_subject(each, patient, contained)
+        names += _categories_of(each).names
+    for found in map(_categories_of, attached):
+        names += () if found.is_default and stated.categories else found.names
+    if patient:
+        _require_numbers(documents, patient)
+    topics, is_whole = _topics_in(contents)
+    topics -= {*stated.not_about}
+    is_genetics_guessed = GENETICS in topics and "genetics" not in names
+    if is_genetics_guessed:
+        names, category_guess = (*names, "genetics"), "its words or codes are those of a genetic test"
+    labels = tuple(dict.fromkeys((*_labels_of(contents.own + contents.attached), *stated.labels)))
+    if contents.faults:
+        names, days = (*names, *_categories_of(UNREADABLE).names), Days(FIRST_DAY, LAST_DAY)
+        strictest = security_labels(UNREADABLE)
+        labels = (*strictest, *_missing_labels({*labels} - {*CONFIDENTIALITY}, strictest))
+        guesses.append(SHUT.format(contents.faults[0]))
+    guessed = _missing_labels(topics - {GENETICS}, labels)
+    guesses += [category_guess, days.guess, *map(LABEL_GUESSES.__getitem__, guessed)]
+    guesses += [] if is_whole else [UNREAD]
+    return Classification(
+        categories=in_order(names),
+        first_day=days.first,
+        last_day=days.last,
+        labels=(*(label for label in labels if label in SENSITIVITIES), *guessed),
+        guessed_labels=(*guessed, GENETICS) if is_genetics_guessed else guessed,
+        labels_left_out=tuple(label for label in labels if label not in SENSITIVITIES),
+        is_withdrawn=is_withdrawn(resource),
+        missing=tuple(url for url in _missing_attachments(contents) if patient is None or not patient.has_entry(url)),
+        guesses=tuple(dict.fromkeys(guess for guess in guesses if guess)),
+    )
+
+
+def holds_nothing(resource: dict[str, Any]) -> bool:
+    """Tell whether a resource has no attachment, and no other resource in it. Its filing then gives no warning."""
+    return not any(
+        place in _ATTACHMENTS
+        or place.lower().endswith("attachment")
+        or "data" in each
+        or str(each.get("url")).startswith("data:")
+        or (each is not resource and "resourceType" in each)
+        for place, each in objects_of(resource)
+    )
+
+
+def _topics_in(contents: Contents) -> tuple[set[str], bool]:
+    """Return the topics of all that lies in a resource, and whether all of it was looked into."""
+    letters = [text_in(each) for each in contents.files]
+    said = statements_of(contents.own + contents.attached, (*contents.texts, *(each.words for each in letters)))
+    topics = topics_of(said.text, said.codes) | ({GENETICS} if _names_genetic_test(said.names) else set())
+    return topics, not contents.is_partial and all(each.is_whole for each in letters)
+
+
+def is_about_unread(guess: str) -> bool:
+    """Tell whether a guess says that some content was not looked into."""
+    return guess == UNREAD or guess.startswith(SHUT.partition("{")[0])
+
+
+def _clinical(objects: _Objects) -> list[dict[str, Any]]:
+    """Return the resources among objects that have categories and days of their own."""
+    resources = (in_r4(each) for _, each in objects if isinstance(each.get("resourceType"), str))
+    return [each for each in resources if each["resourceType"] not in _BESIDE | PEOPLE_AND_PLACES]
+
+
+def _days_of_all(found: Sequence["Days"]) -> "Days":
+    """Return the days of a file that consists of documents. It has none if one of them has none."""
+    if not all(each.first for each in found):
+        return UNDATED
+    guess = next((each.guess for each in found if each.guess), "")
+    return Days(min(each.first for each in found), max(each.last for each in found), guess)
+
+
+def _require_numbers(documents: Iterable[dict[str, Any]], patient: PatientNames) -> None:
+    """Refuse an attached document that has another number of a system in which the patient has one.
+
+    Raises:
+        FhirError: ``fhir.other_patient``.
+    """
+    systems = {system for system, _ in patient.identifiers if system}
+    for numbers in (each for document in documents for each in patient_numbers(document)):
+        others = sorted(value for system, value in numbers if system in systems)
+        if others and numbers.isdisjoint(patient.identifiers):
+            detail = f"the attached document is about the patient {others[0][:64]}"
+            raise FhirError("fhir.other_patient", "attachment", detail)
+
+
+def _missing_labels(topics: set[str], labels: Iterable[str]) -> tuple[str, ...]:
+    """Return the labels that a record about these topics needs beside those that it has.
+
+    It needs none for a topic whose exclusion covers it already, by a narrower label.
+    """
+    return tuple(
+        topic
+        for topic in sorted(topics)
+        if not any(topic in labels_including(other) for other in {*labels, *topics} - {topic}) and topic not in labels
+    )
+
+
+def security_labels(resource: dict[str, Any]) -> tuple[str, ...]:
+    """Return the labels of a resource and of all that lies in it, each once: who reads it reads that too.
+
+    A law counts as its topics. A label without a code is returned by its words, so that the user is told of it.
+    """
+    return _labels_of(objects_of(resource))
+
+
+def stated_labels(resource: dict[str, Any]) -> tuple[str, ...]:
+    """Return the labels of a resource, as ``security_labels`` does, and those of the documents attached to it."""
+    contents = contents_of(in_r4(resource))
+    return _labels_of(contents.own + contents.attached)
+
+
+def _labels_of(objects: _Objects) -> tuple[str, ...]:
+    found: dict[str, None] = {}
+    for _, each in objects:
+        for coding in _label_codings(each):
+            if label := _label(coding):
+                found |= dict.fromkeys(sensitivities_of(label) or (label,))
+    return tuple(found)
+
+
+def _label_codings(element: dict[str, Any]) -> Iterator[Any]:
+    """Yield the labels that one object bears, wherever FHIR R4 and its guide for security labels (DS4P) put them."""
+    yield from values_at(element, "meta.security")
+    if element.get("resourceType") == "DocumentReference":
+        for concept in values_at(element, "securityLabel"):
+            is_concept = isinstance(concept, dict) and "coding" in concept
+            yield from values_at(concept, "coding") if is_concept else (concept,)
+    if element.get("resourceType") == "Composition":
+        yield from ({"code": code} for code in values_at(element, "confidentiality"))
+    if str(element.get("url")).endswith("/extension-inline-sec-label"):
+        yield element.get("valueCoding")
+
+
+def _label(coding: Any) -> str:
+    if not isinstance(coding, dict):
+        return ""
+    return str(coding.get("code") or coding.get("display") or coding.get("text") or "").strip()
+
+
+def is_withdrawn(resource: dict[str, Any]) -> bool:
+    """Tell whether a resource says that it was entered in error."""
+    # A code, or a concept with codes and words.
+    paths = (name + rest for name in _STATUSES for rest in ("", ".coding.code", ".text"))
+    stated = (str(value) for path in paths for value in values_at(resource, path))
+    return any(value.casefold().replace(" ", "-") == "entered-in-error" for value in stated)
+
+
+def _missing_attachments(contents: Contents) -> Iterator[str]:
+    """Yield the addresses of attachments whose content the resource does not hold."""
+    for place, each in contents.own:
+        # The ``content`` of a DocumentReference is no attachment, but has one.
+        is_attachment = place.lower().endswith("attachment") or (place in _ATTACHMENTS and "attachment" not in each)
+        if not is_attachment or each.get("data") or str(each.get("url")).startswith("data:"):
+            continue
+        if "url" in each:
+            yield str(each["url"])
+        elif place.lower().endswith("attachment") or not _OF_ATTACHMENTS.isdisjoint(each):
+            yield NO_CONTENT
+
+
+# --- Clinical dates ---------------------------------------------------------------------------------------------------
+# The earliest and the latest day on which the events of a resource may have happened.
+
+
+_NO_DATES = ("Age", "Range", "String")
+
+
+class Days(NamedTuple):
+    """Two days as YYYY-MM-DD, and how they were found: ``guess`` is empty if the resource says it itself."""
+
+    first: str
+    last: str
+    guess: str = ""
+
+
+UNDATED = Days("", "", "it has no clinical date")
+WRITTEN = "dated by when it was written"
+BEGUN = "it does not say on which day it began, so it may be any before its other date"
+
+
+def days_of(resource: dict[str, Any], year_max: int) -> Days:
+    """Return the days that a resource is about; the date on which it was written counts only if there is no other.
+
+    Years after ``year_max`` count as unknown: 9999 is what systems write when they know no date.
+    """
+    known = R4_TYPES.get(str(resource.get("resourceType")))
+    if known is None:
+        return UNDATED
+    # Many types have no other date than that on which they were written.
+    found, guess = _span(resource, known.happened, year_max), ""
+    if found is None:
+        found, guess = _span(resource, known.written, year_max), WRITTEN if known.happened else ""
+    if found is None:
+        return UNDATED
+    if any(_is_told_without_date(resource, path) for path in known.happened[:1]):
+        return Days(FIRST_DAY, found[1], BEGUN)
+    return Days(*found, guess)
+
+
+def is_dated(resource: dict[str, Any], day: str) -> bool:
+    """Tell whether one of a resource's dates is exactly this day (YYYY-MM-DD), be it the clinical one or another."""
+    known = R4_TYPES.get(str(resource.get("resourceType")))
+    paths = (*known.happened, *known.written) if known else ()
+    values = (value for path in paths for value in values_at(resource, path))
+    return any((day, day) in _spans(value, int(day[:4])) for value in values)
+
+
+def spanning(days: Days, within: Iterable[Days]) -> Days:
+    """Extend the days of a resource to when that happened which lies in it: a report may repeat results of years.
+
+    A resource without a date stays without one, since it may hold more of which nobody knows the date.
+    """
+    if not days.first:
+        return days
+    known = [each for each in within if each.first and not each.guess]
+    return days._replace(
+        first=min([days.first, *(each.first for each in known)]), last=max([days.last, *(each.last for each in known)])
+    )
+
+
+def joined(found: Days, stated: tuple[str, str]) -> Days:
+    """Return the days from the first to the last of what a resource says and what a person does."""
+    if found.guess:
+        return Days(*stated)
+    if (found.first, found.last) == stated:
+        return found
+    guess = f"it says {found.first} to {found.last} itself, so both dates count"
+    return Days(min(found.first, stated[0]), max(found.last, stated[1]), guess)
+
+
+def _is_told_without_date(resource: dict[str, Any], path: str) -> bool:
+    """Tell whether something is said to have begun "at 17" or "in childhood"."""
+    return path.endswith("[x]") and any(path.removesuffix("[x]") + kind in resource for kind in _NO_DATES)
+
+
+def _span(resource: dict[str, Any], paths: Iterable[str], year_max: int) -> tuple[str, str] | None:
+    spans = [span for path in paths for value in values_at(resource, path) for span in _spans(value, year_max)]
+    return (min(first for first, _ in spans), max(last for _, last in spans)) if spans else None
+
+
+def _spans(value: Any, year_max: int) -> Iterator[tuple[str, str]]:
+    """Yield the days of a date, a Period or a Timing."""
+    if isinstance(value, str):
+        if found := _days(value, year_max):
+            yield found
+    elif isinstance(value, dict):
+        start, end = (_days(value.get(name), year_max) for name in ("start", "end"))
+        if start or end:
+            yield start[0] if start else FIRST_DAY, end[1] if end else LAST_DAY
+        for event in values_at(value, "event"):
+            yield from _spans(event, year_max)
+        for bounds in values_at(value, "repeat.boundsPeriod"):
+            yield from _spans(bounds, year_max)
+
+
+def _days(text: Any, year_max: int) -> tuple[str, str] | None:
+    """Return the first and the last day of a year, a month, a day or a moment; of a moment, the day where it was."""
+    if not isinstance(text, str) or text[10:11] not in ("", "T", " "):
+        return None
+    parts = text[:10].split("-")
+    if [len(part) for part in parts] != [4, 2, 2][: len(parts)] or not all(
+        p.isascii() and p.isdecimal() for p in parts
+    ):
+        return None
+    year, month, day = (*map(int, parts), 0, 0)[:3]
+    if not YEAR_MIN <= year <= year_max:
+        return None
+    try:
+        first = date(year, month if len(parts) > 1 else 1, day if len(parts) > 2 else 1)
+    except ValueError:
+        return None
+    if len(parts) == 3:
+        return first.isoformat(), first.isoformat()
+    last_month = month or 12
+    return first.isoformat(), date(year, last_month, monthrange(year, last_month)[1]).isoformat()
+
+
+# --- Categories -------------------------------------------------------------------------------------------------------
+# A resource's own codings count first, then its LOINC codes, and then its type.
+
+
+STRICTEST_FIRST = (
+    "genetics",
+    "laboratory",
+    "condition",
+    "medication",
+    "procedure",
+    "imaging",
+    "allergy",
+    "immunization",
+    "vital-signs",
+    "device",
+    "note",
+    "document",
+)
+"""The order in which a record's categories are named: where only one can be stored, it is the first."""
+
+_CODES_OF = {
+    # HL7 v2-0074, diagnostic service sections; HL7 observation-category; US Core; LOINC's classes of reports; and
+    # SNOMED CT's categories of orders.
+    "genetics": "GE CG 405824009",
+    "laboratory": "108252007 LAB laboratory BG BLB CH CP HM IMM MB MCB MYC OSL PAR PAT SP SR TX URN VR LP7839-6",
+    "imaging": "363679005 RAD imaging CT CUS IMG NMR NMS OUS RUS RX VUS XRC LP29684-5",
+    "procedure": "procedure therapy clinical-test AU CTH EC EN OT PF PT RC RT LP29708-2",
+    "vital-signs": "vital-signs ICU",
+    "medication": "PHR",
+    "note": "clinical-note NRS PHY social-history survey exam activity sdoh functional-status disability-status "
+    "cognitive-status treatment-intervention-preference care-experience-preference",
+    "condition": "problem-list-item encounter-diagnosis health-concern",
+}
+_BY_CODE = {code.casefold(): name for name, codes in _CODES_OF.items() for code in codes.split()}
+
+# LOINC codes of documents and their sections, and of results: HLA-B27, those of HL7's Genomics Reporting guide (with
+# SNOMED CT's code of a genetic test), and of FHIR's vital signs profile. The program has not LOINC's table of classes.
+_LOINC_OF = {
+    "laboratory": "11502-2 30954-2",
+    "medication": "56445-0",
+    "genetics": "405824009 26043-0 4821-5 21636-6 36908-2 48002-0 48003-8 48004-6 48005-3 48018-6 48019-4 "
+    "51958-7 51963-7 51964-5 51968-6 51969-4 53034-5 53037-8 55233-1 69548-6 81247-9 81252-9 81290-9 84413-4 84414-2",
+    "vital-signs": "8716-3 85353-1 9279-1 8867-4 2708-6 8310-5 8302-2 9843-4 29463-7 39156-5 85354-9 8480-6 "
+    "8462-4 8478-0",
+}
+# LOINC codes of reports whose type does not tell their category. ``scripts/make_loinc_types.py`` writes the file.
+_REPORTS: dict[str, list[str]] = json.loads(Path(__file__).with_name("loinc_types.json").read_bytes())["reports"]
+_BY_LOINC = {code: name for name, lines in _REPORTS.items() for line in lines for code in line.split()}
+_BY_LOINC |= {code: name for name, codes in _LOINC_OF.items() for code in codes.split()}
+_BY_LOINC |= {category.code: name for name, category in CATEGORIES.items() if category.system == LOINC}
+
+# Words for human genetic tests and their results, in English, German and the Romance languages. "By Molecular genetics
+# method" is LOINC's name for every PCR, of a virus too; viruses have genotypes as well.
+_GENETIC_WORDS = re.compile(
+    r"\b(?:BRCA ?[12]?\b|kar[iy]ot[iy]p|exome?\b|germline|keimbahn"
+    r"|gene (?:mutation|variant|deletion|duplication|allele|full|targeted|[cgp]\.)|NIPT\b|NGS\b|G20210A\b"
+    r"|(?:factor|faktor|facteur)[ -]?(?:V|5)[ -]leiden|MTHFR\b|HFE\b|APO ?E\b(?!.*protein)|CYP[1-4][A-Z]\d"
+    r"|HLA[- ]?(?:Typ|(?:A|B|C|DQ|DR|DP)(?:\b|\d))|(?:hetero|homo)zyg"
+    # Variants as HGVS writes them: c.68_69delAG, p.(Arg506Gln).
+    r"|[cgm]\.[\d_+-]+(?:[ACGT]>|del|dup|ins)|p\.\(?[A-Z]{3}\d)"
+    r"|g[ée]n[ée]ti(?:c(?!s method)|[ck]?s?ch|k|que)",
+    re.IGNORECASE | re.DOTALL,
+)
+_GENOTYPE, _VIRUS = (re.compile(each, re.IGNORECASE) for each in (r"g[ée]not[iy]p", r"vir[ue]s|\bH[BCIP]V"))
+_PIECE, _OVERLAP = 16 * 1024, 128
+"""A search blocks all other threads, so long texts are searched in pieces. No word is longer than the overlap."""
+# Names of imaging studies. "CT" alone is no such word: in a laboratory it is a bacterium.
+_IMAGING_WORDS = re.compile(
+    r"x-?rays?\b|r[öo]e?ntgen|radiogra|ultraso|sonogra|[ée]chogra|mammogra|tomogra|s[cz]intigra|\b(?:MRI|MRT|IRM)\b",
+    re.IGNORECASE,
+)
+
+# What these are is said by their codings; the type counts where those say nothing.
+_SAID_BY_CODING = {"Observation": "laboratory", "DiagnosticReport": "laboratory", "ServiceRequest": "procedure"}
+_SAID_BY_TYPE = {
+    kind: category.name for category in CATEGORIES.values() for kind in category.resource_types if kind != "Bundle"
+} | {
+    "AdverseEvent": "condition",
+    "BodyStructure": "condition",
+    "DetectedIssue": "condition",
+    "DeviceRequest": "device",
+    "EpisodeOfCare": "note",
+    "FamilyMemberHistory": "condition",
+    "ImmunizationEvaluation": "immunization",
+    "ImmunizationRecommendation": "immunization",
+    "QuestionnaireResponse": "note",
+    "RiskAssessment": "condition",
+    "VisionPrescription": "device",
+}
+_SECTIONS = ("section.code", "section.section.code")
+_MAY_BE_ANYTHING = frozenset({"document", "note"})
+
+
+class _Categories(NamedTuple):
+    """The categories of a resource, the strictest first; ``guess`` is empty if it states them itself.
+
+    ``is_default`` means that they come from its type alone. A category that a person states then replaces them.
+    """
+
+    names: tuple[str, ...]
+    guess: str = ""
+    is_default: bool = False
+
+
+def _categories_of(resource: dict[str, Any]) -> _Categories:
+    """Return all categories of a resource. The sections of a document have categories too."""
+    found, guess = _by_codings(resource)
+    found |= {name for code in _measured(resource, _SECTIONS) if (name := _BY_LOINC.get(code))}
+    if (guess or found == {"document"}) and any(_IMAGING_WORDS.search(words) for words in _names(resource)):
+        # A document stays one, for patients who exclude documents.
+        return _Categories(in_order({"imaging"} | (found & {"document"})), "its name is that of an imaging study")
+    return _Categories(in_order(found), guess, is_default=bool(guess))
+
+
+def _names_genetic_test(names: Iterable[str]) -> bool:
+    """Tell whether one of these names, titles or results is that of a human genetic test."""
+    return any(_is_genetic(name) for name in names)
+
+
+def _is_genetic(name: str) -> bool:
+    if any(_GENETIC_WORDS.search(name, at, at + _PIECE + _OVERLAP) for at in range(0, len(name), _PIECE)):
+        return True
+    return bool(_GENOTYPE.search(name)) and not _VIRUS.search(name)
+
+
+def _by_codings(resource: dict[str, Any]) -> tuple[set[str], str]:
+    kind = str(resource.get("resourceType"))
+    stated = {name for code in _stated(resource) if (name := _BY_CODE.get(code.casefold()) or _BY_LOINC.get(code))}
+    measured = {name for code in _measured(resource) if (name := _BY_LOINC.get(code))}
+    if kind in _SAID_BY_CODING:
+        default = _SAID_BY_CODING[kind]
+        found = stated | (measured & _REPORTS.keys() if stated else measured)
+    else:
+        default = _SAID_BY_TYPE.get(kind, "document")
+        found = stated | measured | (set() if default in _MAY_BE_ANYTHING else {default})
+    if found or (kind in _SAID_BY_TYPE and kind not in _SAID_BY_CODING):
+        return found or {default}, ""
+    return {default}, f"{kind} without a known category counts as {default}"
+
+
+def in_order(names: Iterable[str]) -> tuple[str, ...]:
+    """Return categories once each, the strictest first."""
+    return tuple(sorted(set(names), key=STRICTEST_FIRST.index))
+
+
+def _stated(resource: dict[str, Any]) -> Iterator[str]:
+    for concept in values_at(resource, "category"):
+        yield from _codes(concept)
+        # Some systems give the category as words alone.
+        if isinstance(concept, dict) and "text" in concept:
+            yield str(concept["text"]).replace(" ", "-")
+
+
+def _measured(resource: dict[str, Any], paths: Iterable[str] = ("code", "type", "component.code")) -> Iterator[str]:
+    for path in paths:
+        for concept in values_at(resource, path):
+            yield from _codes(concept)
+
+
+def _names(resource: dict[str, Any]) -> Iterator[str]:
+    for path in ("code", "type"):
+        for concept in values_at(resource, path):
+            for name in ("text", "coding.display"):
+                yield from map(str, values_at(concept, name) if isinstance(concept, dict) else ())
+
+
+def _codes(concept: Any) -> Iterator[str]:
+    if isinstance(concept, dict):
+        for coding in values_at(concept, "coding"):
+            if isinstance(coding, dict) and "code" in coding:
+                yield str(coding["code"])

@@ -1,0 +1,147 @@
+"""Reads a DICOM file as a resource: its patient, its date, all its texts, and the document that it encapsulates."""
+
+import logging
+import warnings
+import zlib
+from io import BytesIO
+from itertools import islice
+from struct import Struct
+from typing import Any
+
+from pydicom import Dataset, dcmread
+from pydicom.filereader import read_dataset
+from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRBigEndian
+
+from node.formats.fhir.file_formats import (
+    BEGINNING_BYTES,
+    ELEMENTS_MAX,
+    LOCAL_SYSTEM,
+    PARTIAL,
+    RESOURCE_BYTES_MAX,
+    date_of,
+)
+
+# The library quotes the values that it finds wrong, and they are personal data.
+logging.getLogger("pydicom").disabled = True
+warnings.filterwarnings("ignore", module="pydicom")
+
+_TEXTS = frozenset({"LO", "LT", "SH", "ST", "UC", "UT"})
+# They name places, people and machines. A "Psychiatric Hospital" takes X-rays too.
+_NOT_SAID = ("Institution", "Manufacturer", "Station", "Software", "Issuer", "PatientID", "PatientAddress")
+_DATES = ("StudyDate", "SeriesDate", "AcquisitionDate", "ContentDate", "AcquisitionDateTime")
+_SYSTEMS = {"LN": "http://loinc.org", "SCT": "http://snomed.info/sct", "I10": "http://hl7.org/fhir/sid/icd-10"}
+_MARKS, _ITEM, _PIXELS, _UNDEFINED = 0xFFFE, 0xE000, 0x7FE0, 0xFFFFFFFF
+_LONG_KINDS = frozenset(b"OB OD OF OL OV OW SQ SV UC UN UR UT UV".split())
+_PREGNANT = 3
+"""The value of Pregnancy Status for "definitely pregnant"."""
+
+
+def resource_in_dicom(content: bytes) -> dict[str, Any]:
+    """Return a DICOM file as an ImagingStudy, or as a Basic if it only encapsulates a document.
+
+    Raises:
+        ValueError: it is damaged, or too large.
+    """
+    try:
+        return _resource(_parse(content))
+    except _TooLargeError:
+        raise ValueError(f"it has more than {ELEMENTS_MAX} elements, or {RESOURCE_BYTES_MAX >> 20} MiB") from None
+    except Exception as error:  # noqa: BLE001 - the library raises errors of many types, which quote the file.
+        raise ValueError(f"it is damaged ({type(error).__name__})") from None
+
+
+class _TooLargeError(Exception):
+    """A file has more than the reader opens."""
+
+
+def _parse(content: bytes) -> Dataset:
+    file = BytesIO(content)
+    file.seek(BEGINNING_BYTES)
+    syntax = read_dataset(file, False, True, stop_when=lambda tag, _vr, _length: tag.group != 2).get(
+        "TransferSyntaxUID"
+    )
+    elements = memoryview(content)[file.tell() :]
+    if syntax == DeflatedExplicitVRLittleEndian:
+        # Attack: the library would unpack such a file without a limit.
+        elements = memoryview(zlib.decompressobj(-zlib.MAX_WBITS).decompress(elements, RESOURCE_BYTES_MAX + 1))
+        if len(elements) > RESOURCE_BYTES_MAX:
+            raise _TooLargeError
+    if _has_too_many(elements, ">" if syntax == ExplicitVRBigEndian else "<"):
+        raise _TooLargeError
+    return dcmread(BytesIO(content), stop_before_pixels=True)
+
+
+def _has_too_many(elements: memoryview, order: str) -> bool:
+    """Count elements and items by their headers alone (PS3.5, 7.1 and 7.5). The library takes 30 times as long."""
+    header, long = Struct(f"{order}HH2sH").unpack_from, Struct(f"{order}I").unpack_from
+    item, at, count, items = Struct(f"{order}HH").pack(_MARKS, _ITEM), 0, 0, 0
+    while at + 12 <= len(elements) and count <= ELEMENTS_MAX and items <= ELEMENTS_MAX:
+        group, number, kind, length = header(elements, at)
+        at += 8
+        if group == _MARKS:
+            items += number == _ITEM
+            continue
+        if kind in _LONG_KINDS:
+            (length,), at = long(elements, at), at + 4
+        elif not (kind.isalpha() and kind.isupper()):  # The file states no kinds.
+            (length,) = long(elements, at - 4)
+        if group == _PIXELS and length == _UNDEFINED:
+            break
+        count += 1
+        if length != _UNDEFINED and (length < 8 or elements[at : at + 4] != item):
+            at += length
+    return max(count, items) > ELEMENTS_MAX
+
+
+def _resource(data: Dataset) -> dict[str, Any]:
+    elements = list(islice(data.iterall(), ELEMENTS_MAX + 1))
+    if len(elements) > ELEMENTS_MAX:
+        raise _TooLargeError
+    said = [each for each in elements if each.VR in _TEXTS and not each.keyword.startswith(_NOT_SAID)]
+    items = [item for each in elements if each.VR == "SQ" for item in each.value if "CodeValue" in item]
+    day = next(filter(None, (date_of(_text(data, name)) for name in _DATES)), "")
+    document = data.get("EncapsulatedDocument")
+    found: dict[str, Any] = {
+        "meta": {"security": [{"code": each} for each in [_text(data, "ConfidentialityCode")] if each]},
+        "subject": {"reference": "#patient"},
+        "description": _text(data, "StudyDescription"),
+        "note": [{"text": str(each.value)} for each in said if each.value],
+        "reasonCode": [{"coding": [_coding(each) for each in items]}],
+        "contained": [_patient(data)],
+    }
+    if data.get("PregnancyStatus") == _PREGNANT:
+        found["note"].append({"text": "pregnancy"})
+    if isinstance(document, bytes):
+        # A value of odd length is filled up with a zero, which no parser of text accepts.
+        is_padded_text = document.find(b"\0") == len(document) - 1
+        found["contained"].append({"resourceType": "Binary", "data": document[:-1] if is_padded_text else document})
+        return found | {"resourceType": "Basic", "created": day}
+    # Only a structured report is all text. Pixels and waveforms are not looked into.
+    return (
+        found
+        | {"resourceType": "ImagingStudy", "started": day}
+        | ({} if "ContentSequence" in data else {PARTIAL: True})
+    )
+
+
+def _patient(data: Dataset) -> dict[str, Any]:
+    family, given, *_ = (*_text(data, "PatientName").partition("=")[0].split("^"), "")
+    issuers = [_text(each, "UniversalEntityID") for each in data.get("IssuerOfPatientIDQualifiersSequence") or ()]
+    number = _text(data, "PatientID")
+    system = f"urn:oid:{issuers[0]}" if issuers and issuers[0][:1].isdecimal() else _text(data, "IssuerOfPatientID")
+    return {
+        "resourceType": "Patient",
+        "id": "patient",
+        "identifier": [{"system": system or LOCAL_SYSTEM, "value": number}] if number else [],
+        "name": [{"family": family, "given": [given]} if given else {"text": family}],
+        "birthDate": date_of(_text(data, "PatientBirthDate")),
+    }
+
+
+def _coding(item: Dataset) -> dict[str, str]:
+    scheme = _text(item, "CodingSchemeDesignator")
+    return {"system": _SYSTEMS.get(scheme, scheme), "code": _text(item, "CodeValue")}
+
+
+def _text(data: Dataset, keyword: str) -> str:
+    return str(data.get(keyword) or "").strip()

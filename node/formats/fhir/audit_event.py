@@ -1,0 +1,233 @@
+"""Writes the lines of a trail as FHIR R4 AuditEvents, by IHE's Basic Audit Log Patterns (Patient*, PrivacyDisclosure).
+
+A profile is claimed only where all that it demands is there: a reading that was refused or not served is an AuditEvent
+like any other. What BALP calls the request's id is the transaction, whose receipt proves the line.
+"""
+
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
+from typing import Any
+
+from caretrace.keys.did import is_did
+from caretrace.protocol.codes import CATEGORIES, PURPOSE_SYSTEM, PURPOSES
+from caretrace.protocol.genesis import Genesis
+from node.formats.fhir.elements import URI_SYSTEM, coding
+
+Resource = dict[str, Any]
+Line = Mapping[str, Any]
+
+PROFILE = "https://profiles.ihe.net/ITI/BALP/StructureDefinition/IHE.BasicAudit."
+_BALP_ENTITIES = "https://profiles.ihe.net/ITI/BALP/CodeSystem/BasicAuditEntityType"
+_DICOM = "http://dicom.nema.org/resources/ontology/DCM"
+_TERMINOLOGY = "http://terminology.hl7.org/CodeSystem/"
+_SOURCE, _DESTINATION = ("110153", "Source Role ID"), ("110152", "Destination Role ID")
+_SUCCESS, _FAILURE = "0", "4"
+# What a line's act is to a FHIR server: the interaction, the action's code, and BALP's profile of it.
+_INTERACTIONS: dict[str, tuple[str, str, str | None]] = {
+    "read": ("read", "R", "PatientRead"),
+    "add-record": ("create", "C", "PatientCreate"),
+    "amend-record": ("create", "C", "PatientCreate"),
+    "release-record": ("update", "U", None),
+    "list-records": ("search-type", "E", None),
+    # BALP's PatientDelete is about an application and a custodian, not about two nodes.
+    "destroy-record": ("delete", "D", None),
+    "grant": ("create", "C", "PatientCreate"),
+    "exclude": ("create", "C", "PatientCreate"),
+    "revoke": ("update", "U", "PatientUpdate"),
+    "end-exclusion": ("update", "U", "PatientUpdate"),
+}
+_OTHER = ("operation", "E", None)
+
+
+def bundle(
+    lines: Sequence[Line], genesis: Genesis, members: Sequence[Line], *, are_disclosures: bool = False
+) -> Resource:
+    """Return a Bundle with an AuditEvent for each line; of the members it takes where their nodes are.
+
+    ``are_disclosures``: the lines are readings that were served, and told as their custodians' disclosures.
+    """
+    writer = _Writer(genesis, {str(each.get("name")): list(each.get("addresses") or ()) for each in members})
+    write = writer.disclosure if are_disclosures else writer.event
+    entries = [{"fullUrl": _full_url(event_id(line)), "resource": write(line)} for line in lines]
+    return {"resourceType": "Bundle", "type": "collection", "entry": entries}
+
+
+def event_id(line: Line) -> str:
+    """Return what names the event of a line: its transaction or, if that is about several records, a digest of both."""
+    transaction = str(line["transaction"])
+    if "together" not in line:
+        return transaction
+    return sha256(f"{transaction} {line['record']}".encode()).hexdigest()
+
+
+def _full_url(event: str) -> str:
+    """Name an event by a UUID (RFC 9562, version 8) that is made of its id."""
+    d = event
+    return f"urn:uuid:{d[:8]}-{d[8:12]}-8{d[13:16]}-8{d[17:20]}-{d[20:32]}"
+
+
+class _Writer:
+    """Writes the events of one network."""
+
+    def __init__(self, genesis: Genesis, addresses: Mapping[str, Sequence[str]]) -> None:
+        self._network = genesis.body.name
+        self._system = f"urn:caretrace:{genesis.chain_id.hex()}"
+        self._addresses = addresses
+
+    def event(self, line: Line) -> Resource:
+        """Return the AuditEvent of one line."""
+        interaction, action, profile = _INTERACTIONS.get(str(line["action"]), _OTHER)
+        why_not = _failure(line)
+        is_whole = profile and not why_not and line.get("patient") and _data(line)
+        event: Resource = {
+            "resourceType": "AuditEvent",
+            "id": event_id(line),
+            "type": _coding(_TERMINOLOGY + "audit-event-type", "rest", "Restful Operation"),
+            "subtype": [_coding("http://hl7.org/fhir/restful-interaction", interaction, interaction)],
+            "action": action,
+            "recorded": line.get("served_time") or line["time"],
+            "outcome": _FAILURE if why_not else _SUCCESS,
+            "agent": self._agents(line, is_reading=action == "R"),
+            "source": {
+                "site": self._network,
+                "observer": {"type": "Device", "identifier": {"system": URI_SYSTEM, "value": self._system}},
+                "type": [_coding(_TERMINOLOGY + "security-source-type", "6", "Security Server")],
+            },
+            "entity": self._entities(line),
+        }
+        if why_not:
+            event["outcomeDesc"] = why_not
+        if is_whole:
+            event["meta"] = {"profile": [f"{PROFILE}{profile}"]}
+        if line.get("purpose"):
+            event["purposeOfEvent"] = [_purpose(line)]
+        return event
+
+    def disclosure(self, line: Line) -> Resource:
+        """Return a reading that was served as its custodian would record that it disclosed something."""
+        observer = self._who(str(line["custodian"] or line["member"]), line)
+        lifecycle = _coding(_TERMINOLOGY + "iso-21089-lifecycle", "disclose", "Disclose Record Lifecycle Event")
+        return self.event(line) | {
+            "meta": {"profile": [f"{PROFILE}PrivacyDisclosure.Source"]},
+            "type": _coding(_DICOM, "110106", "Export"),
+            "subtype": [lifecycle],
+            "source": {"site": self._network, "observer": observer},
+        }
+
+    def _agents(self, line: Line, *, is_reading: bool) -> list[Resource]:
+        """Return the members' nodes that exchanged data, and the person for whom."""
+        ours, theirs = str(line["member"]), str(line.get("custodian") or line["member"])
+        ends = (_DESTINATION, _SOURCE) if is_reading else (_SOURCE, _DESTINATION)
+        nodes = [
+            {
+                "type": {"coding": [_coding(_DICOM, *role)]},
+                "who": self._who(member, line),
+                "requestor": False,
+                "network": _network(member, self._addresses.get(member, ())),
+            }
+            for role, member in zip(ends, (ours, theirs), strict=True)
+        ]
+        if is_reading:
+            part = ("IRCP", "information recipient")
+        else:
+            part = ("AUT", "author (originator)") if is_did(str(line["actor"])) else ("CST", "custodian")
+        user: Resource = {
+            "type": {"coding": [_coding(_TERMINOLOGY + "v3-ParticipationType", *part)]},
+            "who": self._who(str(line["actor"]), line),
+            "requestor": True,
+        }
+        if line.get("actor_name"):
+            user["name"] = line["actor_name"]
+        if line.get("actor_role"):
+            user["role"] = [{"text": line["actor_role"]}]
+        if line.get("purpose"):
+            user["purposeOfUse"] = [_purpose(line)]
+        return [*nodes, user]
+
+    def _who(self, name: str, line: Line) -> Resource:
+        """Refer to a person or a member, by the name that a line gives its actor and their hospital."""
+        if is_did(name):
+            who: Resource = {"identifier": {"system": URI_SYSTEM, "value": name}}
+            return who | ({"display": line["actor_name"]} if name == line["actor"] and line.get("actor_name") else {})
+        display = line.get("hospital") if name == line["member"] else None
+        identifier = {"system": self._system, "value": name}
+        return {"type": "Organization", "identifier": identifier, "display": display or name}
+
+    def _entities(self, line: Line) -> list[Resource]:
+        found = []
+        if data := _data(line):
+            kind, identifier = data
+            entity = _entity("2", "System Object", "4", "Domain Resource")
+            entity["what"] = {"type": kind, "identifier": {"system": self._system, "value": identifier}}
+            if line.get("category") in CATEGORIES:
+                entity["description"] = CATEGORIES[str(line["category"])].display
+            found.append(entity)
+        if line.get("patient"):
+            entity = _entity("1", "Person", "1", "Patient")
+            found.append(entity | {"what": {"type": "Patient", **self._who(str(line["patient"]), line)}})
+        if line.get("record") and line.get("consent"):
+            what = {"type": "Consent", "identifier": {"system": self._system, "value": line["consent"]}}
+            found.append({"type": _coding("http://hl7.org/fhir/resource-types", "Consent", "Consent"), "what": what})
+        request: Resource = {
+            "type": {"system": _BALP_ENTITIES, "code": "XrequestId"},
+            "what": {"identifier": {"system": self._system, "value": line["transaction"]}},
+        }
+        details = [
+            name for name in ("served_transaction", "received_transaction", "second", "ask", "ground") if line.get(name)
+        ]
+        told = [{"type": name, "valueString": line[name]} for name in details]
+        if line["action"] == "vouch" and line.get("practitioner"):
+            told.append({"type": "agreed-to-emergency-of", "valueString": line["practitioner"]})
+        if line["action"] == "declare-treatment" and line.get("until"):
+            period = f"{line['reason']}, from {line['start']} to {line['until']}"
+            told.append({"type": "treatment-declared", "valueString": period})
+        if line["action"] == "end-treatment":
+            told.append({"type": "treatment-ended", "valueString": line["time"]})
+        if line["action"] == "choose-hospital" and line.get("other_member"):
+            told.append(
+                {"type": "hospital-chosen", "valueString": f"{line['member']}, in place of {line['other_member']}"}
+            )
+        if line["action"] == "follow" and line.get("practitioner"):
+            where = f"{line['practitioner']} may continue at {line['other_member']}"
+            told.append({"type": "practitioner-followed", "valueString": where})
+        if line.get("logged_in"):
+            told.append({"type": "login", "valueString": "logged in at the hospital, which signed for them"})
+        if told:
+            request["detail"] = told
+        return [*found, request]
+
+
+def _failure(line: Line) -> str:
+    if line["outcome"] != "ok":
+        often = f" ({line['refused_so_far']} so far; not all are shown)" if "refused_so_far" in line else ""
+        return f"refused: {line['code']}{often}"
+    return "permitted, not served" if line["action"] == "read" and not line.get("served") else ""
+
+
+def _data(line: Line) -> tuple[str, str] | None:
+    """Return what an act was about: the resource's type, and its id on the ledger."""
+    if line.get("record"):
+        return "DocumentReference", str(line["record"])
+    return ("Consent", str(line["consent"])) if line.get("consent") else None
+
+
+def _entity(kind: str, kind_display: str, role: str, role_display: str) -> Resource:
+    return {
+        "type": _coding(_TERMINOLOGY + "audit-entity-type", kind, kind_display),
+        "role": _coding(_TERMINOLOGY + "object-role", role, role_display),
+    }
+
+
+def _purpose(line: Line) -> Resource:
+    code = str(line["purpose"])
+    return {"coding": [_coding(PURPOSE_SYSTEM, code, PURPOSES.get(code, code))]}
+
+
+def _coding(system: str, code: str, display: str) -> Resource:
+    return coding(system, code) | {"display": display}
+
+
+def _network(member: str, addresses: Sequence[str]) -> Resource:
+    """Return where a member's node is, by its first address (a multiaddr): 1 is a name, 2 an IP address."""
+    _, protocol, host, *_ = (*(addresses[0] if addresses else "").split("/"), "", "", "")
+    return {"address": host or member, "type": "2" if protocol in ("ip4", "ip6") else "1"}

@@ -1,0 +1,580 @@
+"""Reads one file as a FHIR R4 resource: JSON or XML in any usual encoding, or HL7 CDA. Other files are Binaries.
+
+``node.formats.analysis.contents`` reads what lies in a Binary or an attachment.
+"""
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from html.entities import name2codepoint
+from typing import Any, NamedTuple, NoReturn
+from xml.parsers import expat
+from xml.sax.saxutils import quoteattr
+
+from caretrace.protocol.codes import CATEGORIES, NOT_FOR_GUARDIANS, SENSITIVITIES, labels_including
+from node.formats.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, once_each
+from node.formats.text_extraction import OLD_WORD, PDF, ZIP, decode_text, is_text
+
+# --- Resources in files -----------------------------------------------------------------------------------------------
+
+
+RESOURCE_BYTES_MAX = 64 << 20
+"""No larger file is read as a FHIR resource."""
+
+BEGINNING_BYTES = 132
+"""So many bytes tell the format of a file."""
+LOCAL_SYSTEM = "local"
+"""Stands for the system of a patient's number if HL7 version 2 or DICOM names none."""
+GZIP = b"\x1f\x8b"
+
+_BEFORE_TEXT = b"\xef\xbb\xbf\xff\xfe\0 \r\n\t"
+
+
+def may_be_json(beginning: bytes) -> bool:
+    """Say whether a file that begins so may be a FHIR resource in JSON."""
+    return beginning.lstrip(_BEFORE_TEXT).startswith(b"{")
+
+
+def is_markup(content: bytes) -> bool:
+    """Say whether a file begins like XML or HTML, in any encoding."""
+    return content[:64].lstrip(_BEFORE_TEXT).startswith(b"<")
+
+
+def is_dicom(beginning: bytes) -> bool:
+    """Say whether a file that begins so is a DICOM file."""
+    return beginning[128:BEGINNING_BYTES] == b"DICM"
+
+
+def may_have_text(beginning: bytes) -> bool:
+    """Say whether a file that begins so may have text that can be read."""
+    return beginning.startswith((PDF, ZIP, OLD_WORD)) or is_text(beginning)
+
+
+def can_be_read(beginning: bytes) -> bool:
+    """Say whether a file that begins so may say how it is to be filed; a picture does not."""
+    return is_dicom(beginning) or beginning.startswith(GZIP) or may_have_text(beginning[:64])
+
+
+def as_utf8(data: bytes) -> tuple[bytes, str]:
+    """Return JSON in UTF-8 without a byte order mark, and in words what was guessed.
+
+    Raises:
+        ValueError: it is not text in the encoding that it begins in.
+    """
+    encoding = json.detect_encoding(data)
+    if encoding != "utf-8":
+        return data.decode(encoding).encode(), ""
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return data.decode("cp1252").encode(), "is not UTF-8; it was read as Windows-1252 (check names with accents)"
+    return data, ""
+
+
+def parse_resource(content: bytes) -> Any:
+    """Parse JSON. Numbers stay text: what is decided here never depends on one.
+
+    Raises:
+        FhirError: a name stands twice in an object.
+        ValueError: it is not JSON.
+        RecursionError: it is nested too deep.
+    """
+    return json.loads(content, parse_float=str, parse_constant=str, object_pairs_hook=once_each)
+
+
+def resource_in(content: bytes) -> dict[str, Any] | None:
+    """Return what a file holds as a FHIR resource: a CDA document as a Composition, a letter as a Binary.
+
+    None if nobody can read it, such as a picture.
+
+    Raises:
+        FhirError: it is a resource in which a name stands twice, so that two readers would read two things.
+    """
+    if not can_be_read(content):
+        return None
+    if may_be_json(content[:64]) and (found := _resource_in_json(content)):
+        return found
+    return (resource_in_xml(content) if is_markup(content) else None) or {"resourceType": "Binary", "data": content}
+
+
+def resource_in_pieces(pieces: Iterable[bytes]) -> dict[str, Any] | None:
+    """Like ``resource_in``, for a file of any size. It takes no more pieces than it needs."""
+    rest, content = iter(pieces), bytearray()
+    for piece in rest:
+        content += piece
+        if len(content) >= BEGINNING_BYTES and not can_be_read(bytes(content[:BEGINNING_BYTES])):
+            return None
+        if len(content) > RESOURCE_BYTES_MAX:
+            outline = Outline()
+            outline.add(bytes(content))
+            while outline.wants_more and (more := next(rest, None)) is not None:
+                outline.add(more)
+            return outline.resource()
+    return resource_in(bytes(content))
+
+
+def _resource_in_json(content: bytes) -> dict[str, Any] | None:
+    try:
+        text = as_utf8(content)[0]
+        try:
+            found = parse_resource(text)
+        except FhirError:
+            # Other JSON may have a name twice.
+            if _is_resource(json.loads(text)):
+                raise
+            return None
+        # A number stays text there, so a type that looks like none needs a second look.
+        is_resource = _is_resource(found) and (found["resourceType"] in R4_TYPES or _is_resource(json.loads(text)))
+        return dict(found) if is_resource else None
+    except FhirError:
+        raise
+    except (ValueError, RecursionError):
+        return None
+
+
+def _is_resource(found: object) -> bool:
+    return isinstance(found, dict) and isinstance(found.get("resourceType"), str)
+
+
+# --- XML --------------------------------------------------------------------------------------------------------------
+# HL7 CDA is read as a Composition that says the same, and FHIR in XML like FHIR in JSON.
+
+
+ELEMENTS_MAX = 1_000_000
+DEPTH_MAX = 200
+_FHIR, _CDA, _XHTML = "http://hl7.org/fhir", "urn:hl7-org:v3", "http://www.w3.org/1999/xhtml"
+_DECLARED_ENCODING = re.compile(
+    rb"""\s*<\?xml[^>]{0,100}?encoding\s*=\s*["']((?:iso|win|cp|latin|koi|mac|shift|euc|gb|big5)[\w.-]{0,20})""",
+    re.IGNORECASE,
+)
+_ENTITY = re.compile(r"&(?!(?:amp|lt|gt|quot);)([A-Za-z0-9]{2,8});")
+_CODED = frozenset({"code", "value", "translation", "interpretationCode", "routeCode", "reasonCode"})
+
+
+class XmlEntry(NamedTuple):
+    """One resource of a Bundle: the XML that it is written in, as a document of its own, and its ``fullUrl``."""
+
+    content: bytes
+    url: str | None
+
+
+class _Element:
+    """An element, and all text in it."""
+
+    __slots__ = ("attributes", "children", "name", "namespace", "texts")
+
+    def __init__(self, name: str, attributes: dict[str, str]) -> None:
+        self.namespace, _, self.name = name.rpartition(" ")
+        self.attributes = attributes
+        self.children: list[_Element] = []
+        self.texts: list[str] = []
+
+    def at(self, path: str) -> "Iterator[_Element]":
+        """Yield the elements at a path."""
+        name, _, rest = path.partition("/")
+        for child in self.children:
+            if child.name == name:
+                yield from child.at(rest) if rest else (child,)
+
+    def all(self) -> "Iterator[_Element]":
+        """Yield this element and all within it."""
+        within = [self]
+        for each in within:
+            yield each
+            within += each.children
+
+    @property
+    def text(self) -> str:
+        """All text in it; a blank stands between two elements."""
+        return " ".join(text for each in self.all() for text in each.texts)
+
+
+def resource_in_xml(content: bytes) -> dict[str, Any] | None:
+    """Return a clinical document as a FHIR resource in JSON; None if it is no such document."""
+    try:
+        root = _parse_xml(content)
+    except ValueError:
+        return None
+    if root.namespace == _FHIR:
+        return _resource(root)
+    return _composition(root) if (root.namespace, root.name) == (_CDA, "ClinicalDocument") else None
+
+
+def documents_in_xml(content: bytes) -> list[dict[str, Any]]:
+    """Return the FHIR resources and CDA documents in XML, also within an envelope or without their namespace.
+
+    Raises:
+        ValueError: it is no XML, or not safe to read.
+    """
+    found, within = [], [_parse_xml(content)]
+    for each in within:
+        if each.name == "ClinicalDocument":
+            found.append(_composition(each))
+        elif each.namespace == _FHIR or (each.name in R4_TYPES and any(map(_is_plain, each.all()))):
+            found.append(_resource(each))
+        else:
+            within += each.children
+    return found
+
+
+def xml_in_utf8(content: bytes) -> bytes:
+    """Return XML in UTF-8, whatever it declares, with numbers in place of the entities of HTML such as ``&nbsp;``."""
+    text = None
+    if declared := _DECLARED_ENCODING.match(content):
+        with suppress(LookupError, ValueError):  # The declaration is wrong, so the bytes decide.
+            text = content.decode(declared[1].decode())
+    text = (decode_text(content) if text is None else text).lstrip()
+    return _ENTITY.sub(
+        lambda found: f"&#{name2codepoint[found[1]]};" if found[1] in name2codepoint else found[0], text
+    ).encode(errors="replace")
+
+
+def entries_in_xml(content: bytes) -> list[XmlEntry] | None:
+    """Return the resources of a FHIR Bundle in XML, or the only one of another FHIR document; None if it is no FHIR."""
+    try:
+        root = _parse_xml(content)
+    except ValueError:
+        return None
+    if root.namespace != _FHIR:
+        return None
+    return _Entries().read(content) if root.name == "Bundle" else [XmlEntry(content, None)]
+
+
+class _Entries:
+    """Cuts the resources out of a Bundle that was read without an error before."""
+
+    def __init__(self) -> None:
+        self._found: list[XmlEntry] = []
+        self._path: list[str] = []
+        self._namespaces: list[dict[str, str]] = [{}]
+        self._start = 0
+        self._url: str | None = None
+
+    def read(self, content: bytes) -> list[XmlEntry]:
+        self._data = xml_in_utf8(content)
+        self._parser = expat.ParserCreate("utf-8")
+        self._parser.StartElementHandler = self._begin
+        self._parser.EndElementHandler = self._end
+        self._parser.Parse(self._data, True)
+        return self._found
+
+    def _is_resource(self) -> bool:
+        return len(self._path) == 4 and self._path[1:3] == ["entry", "resource"]
+
+    def _begin(self, name: str, attributes: dict[str, str]) -> None:
+        self._path.append(name.rpartition(":")[2])
+        own = {key: value for key, value in attributes.items() if key == "xmlns" or key.startswith("xmlns:")}
+        self._namespaces.append(self._namespaces[-1] | own)
+        if self._is_resource():
+            self._start = self._parser.CurrentByteIndex
+            around = {key: value for key, value in self._namespaces[-1].items() if key not in own}
+            self._opening = f"<{name}" + "".join(f" {key}={quoteattr(value)}" for key, value in around.items())
+            self._name_bytes = len(f"<{name}".encode())
+        elif self._path[1:] == ["entry"]:
+            self._url = None
+        elif self._path[1:] == ["entry", "fullUrl"]:
+            self._url = attributes.get("value")
+
+    def _end(self, _name: str) -> None:
+        if self._is_resource():
+            end = self._data.index(b">", self._parser.CurrentByteIndex) + 1
+            rest = self._data[self._start + self._name_bytes : end]
+            self._found.append(XmlEntry(self._opening.encode() + rest, self._url))
+        self._path.pop()
+        self._namespaces.pop()
+
+
+def _parse_xml(content: bytes) -> _Element:
+    """Parse XML.
+
+    Raises:
+        ValueError: it is no XML, or not safe to read.
+    """
+    top = _Element("", {})
+    opened, count = [top], 0
+
+    def begin(name: str, attributes: dict[str, str]) -> None:
+        nonlocal count
+        count += 1
+        if count > ELEMENTS_MAX or len(opened) > DEPTH_MAX:
+            raise ValueError(f"it has more than {ELEMENTS_MAX} elements, or {DEPTH_MAX} levels")
+        element = _Element(name, attributes)
+        opened[-1].children.append(element)
+        opened.append(element)
+
+    def add(text: str) -> None:
+        opened[-1].texts.append(text)
+
+    parser = expat.ParserCreate("utf-8", namespace_separator=" ")
+    parser.buffer_text = True
+    parser.StartElementHandler = begin
+    parser.EndElementHandler = lambda _: opened.pop()
+    parser.CharacterDataHandler = add
+    # Attack: entities that hold each other grow without bound.
+    parser.EntityDeclHandler = _refuse_entities
+    try:
+        parser.Parse(xml_in_utf8(content), True)
+    except expat.ExpatError as error:
+        raise ValueError(f"{expat.ErrorString(error.code)} in line {error.lineno}") from None
+    return top.children[0]
+
+
+def _refuse_entities(*_declared: object) -> NoReturn:
+    raise ValueError("it declares entities")
+
+
+def _resource(element: _Element) -> dict[str, Any]:
+    """Return a resource that is written in XML; a list with one item stands as the item."""
+    return {"resourceType": element.name} | _fields(element)
+
+
+def _fields(element: _Element) -> dict[str, Any]:
+    fields: dict[str, Any] = {name: value for name, value in element.attributes.items() if name in ("id", "url")}
+    values = [(child.name, _value(child)) for child in element.children]
+    # Like JSON, list the extensions of a plain value under its name with an underscore.
+    values += [(f"_{each.name}", _fields(each)) for each in element.children if each.children and _is_plain(each)]
+    for name, value in values:
+        before = fields.get(name)
+        if before is None:
+            fields[name] = value
+        elif isinstance(before, list):
+            before.append(value)
+        else:
+            fields[name] = [before, value]
+    return fields
+
+
+def _is_plain(element: _Element) -> bool:
+    return "value" in element.attributes
+
+
+def _value(element: _Element) -> Any:
+    if element.namespace == _XHTML:
+        return element.text
+    if _is_plain(element):
+        return element.attributes["value"]
+    if element.name in ("contained", "resource", "outcome") and element.children:
+        return _resource(element.children[0])
+    return _fields(element)
+
+
+def _composition(document: _Element) -> dict[str, Any]:
+    """Return a CDA document as a Composition. Its entries stand as codes and days, and its pictures as Binaries.
+
+    All versions of a document share its ``setId``, so that is the identifier.
+    """
+    elements = list(document.all())
+    files = list(filter(_is_file, elements))
+    people = [_number(each) for each in document.at("recordTarget/patientRole/id")]
+    days = sorted(_days(elements))
+    levels = [each.attributes.get("code", "") for each in elements if each.name == "confidentialityCode"]
+    text = " ".join(text for each in elements if not _is_file(each) for text in each.texts)
+    is_only_link = any(document.at("component/nonXMLBody/text/reference"))
+    return ({PARTIAL: True} if is_only_link else {}) | {
+        "resourceType": "Composition",
+        "identifier": [{"system": URI_SYSTEM} | _number(each) for each in document.at("setId")],
+        "meta": {"versionId": "".join(each.attributes.get("value", "") for each in document.at("versionNumber"))},
+        "title": " ".join(each.text for each in document.at("title")),
+        "type": [_concept(each) for each in document.at("code")],
+        "date": [date_of(each.attributes.get("value", "")) for each in document.at("effectiveTime")],
+        "confidentiality": [level for level in levels if level],
+        "text": {"div": text},
+        "subject": {"reference": "#patient"},
+        "section": [_section(each) for each in elements if each.name == "section"],
+        "event": [{"code": [_concept(each) for each in elements if each.name in _CODED and "code" in each.attributes]}],
+        "contained": [
+            {"resourceType": "Patient", "id": "patient", "identifier": people} | _person(document),
+            *({"resourceType": "Basic", "created": day} for day in dict.fromkeys((*days[:1], *days[-1:]))),
+            *({"resourceType": "Binary", "data": each.text} for each in files),
+        ],
+    }
+
+
+def _section(section: _Element) -> dict[str, Any]:
+    """Return a section's code and title, and an empty reference if it has entries."""
+    return {
+        "code": [_concept(each) for each in section.at("code")],
+        "title": " ".join(each.text for each in section.at("title")),
+        "entry": [{}] if any(section.at("entry")) else [],
+    }
+
+
+def _is_file(element: _Element) -> bool:
+    return element.attributes.get("representation") == "B64"
+
+
+def _person(document: _Element) -> dict[str, Any]:
+    """Return the name, the date of birth and the death of a document's patient."""
+    path = "recordTarget/patientRole/patient"
+    given, family = ([each.text for each in document.at(f"{path}/name/{part}")] for part in ("given", "family"))
+    born = [date_of(each.attributes.get("value", "")) for each in document.at(f"{path}/birthTime")]
+    died, stated = (
+        "".join(each.attributes.get("value", "") for each in document.at(f"{path}/{name}"))
+        for name in ("deceasedTime", "deceasedInd")
+    )
+    person = {"name": [{"given": given, "family": " ".join(family)}], "birthDate": "".join(born[:1])}
+    return person | death_of(died, has_died=stated == "true")
+
+
+def _number(element: _Element) -> dict[str, str]:
+    """Return an identifier as FHIR has it: its OID is a URI, and a root alone is the value."""
+    root, extension = element.attributes.get("root", ""), element.attributes.get("extension")
+    return {"value": root} if extension is None else {"system": f"urn:oid:{root}", "value": extension}
+
+
+def _concept(element: _Element) -> dict[str, Any]:
+    attributes = element.attributes
+    system = f"urn:oid:{attributes.get('codeSystem', '')}"
+    coding = {"system": system, "code": attributes.get("code", ""), "display": attributes.get("displayName", "")}
+    return {"coding": [coding]}
+
+
+def _days(elements: list[_Element]) -> Iterator[str]:
+    """Yield the days on which something happened that the document tells of."""
+    for element in elements:
+        if element.name == "effectiveTime":
+            for time in (element, *element.children):
+                if date := date_of(time.attributes.get("value", "")):
+                    yield date
+
+
+def date_of(time: str) -> str:
+    """Return a time of HL7 or DICOM (``20240502101500+0200``, ``2019``) as a date of FHIR."""
+    digits = time[:8]
+    return "-".join(filter(None, (digits[:4], digits[4:6], digits[6:8]))) if digits.isdecimal() else ""
+
+
+def death_of(time: str, *, has_died: bool) -> dict[str, Any]:
+    """Return a Patient's element for a death. "Alive" is left out: an older letter must not take a death back."""
+    return {"deceasedDateTime": day} if (day := date_of(time)) else {"deceasedBoolean": True} if has_died else {}
+
+
+# --- Large resources --------------------------------------------------------------------------------------------------
+# A resource that is too large to be parsed is read without its attachments, while it streams by. Of any other file,
+# only the beginning is read.
+
+
+PARTIAL = "_partial"
+"""The element that marks a resource of which parts were left out."""
+HEAD_BYTES = 4 << 20
+_SAMPLE_BYTES = 400
+"""So much of an attachment is kept. It shows whether a clinical document was left out."""
+# Attachments are long runs of base64, which JSON may break into lines.
+_ATTACHMENT = re.compile(rb"[A-Za-z0-9+/=\\]{1000,}")
+_ESCAPE = re.compile(rb"\\[nr]?")
+
+
+def _all_labels() -> tuple[str, ...]:
+    """Return labels with which every exclusion by label is about a record, but none that holds back the family."""
+    names = [code for code in SENSITIVITIES if code not in {"TBOO", *NOT_FOR_GUARDIANS}]
+    # What many exclusions mean comes first, so that the others need no label of their own.
+    names.sort(key=lambda code: -len(labels_including(code)))
+    found: list[str] = []
+    for code in names:
+        if not any(code in labels_including(other) for other in found):
+            found.append(code)
+    return tuple(found)
+
+
+UNREADABLE: dict[str, Any] = {
+    "resourceType": "Encounter",
+    "period": {"start": FIRST_DAY},
+    "category": [{"coding": [{"code": category.code} for category in CATEGORIES.values()]}],
+    "meta": {"security": [{"code": code} for code in _all_labels()]},
+}
+"""Stands for a resource that nobody can classify: every exclusion is about it, by category, label or date."""
+
+
+class Outline:
+    """What is kept of a large file: JSON without its attachments, or the beginning of another file."""
+
+    def __init__(self) -> None:
+        """Begin with nothing."""
+        self._head = bytearray()
+        self._kept = bytearray()
+
+    @property
+    def wants_more(self) -> bool:
+        """Whether another piece can change the result."""
+        if may_be_json(bytes(self._head[:64])):
+            return len(self._kept) <= RESOURCE_BYTES_MAX
+        return len(self._head) < HEAD_BYTES
+
+    def add(self, piece: bytes) -> None:
+        """Take the next piece of the file."""
+        self._head += piece[: HEAD_BYTES - len(self._head)]
+        if may_be_json(bytes(self._head[:64])) and self.wants_more:
+            self._kept += _ATTACHMENT.sub(_sample, piece)
+
+    def resource(self) -> dict[str, Any] | None:
+        """Return the resource, or ``UNREADABLE``; None if nobody can read the file.
+
+        Raises:
+            FhirError: a name stands twice in it, so that two readers would read two things.
+        """
+        content, head = bytes(self._kept), bytes(self._head)
+        if b'"resourceType"' not in content:
+            return {"resourceType": "Binary", "data": head, PARTIAL: True} if can_be_read(head) else None
+        found = _resource_in_json(content) if len(content) <= RESOURCE_BYTES_MAX else None
+        return UNREADABLE if found is None else found | {PARTIAL: True}
+
+
+def _sample(run: re.Match[bytes]) -> bytes:
+    """Return the beginning of an attachment; nothing for the part that continues one of the piece before."""
+    return _ESCAPE.sub(b"", run[0][: 2 * _SAMPLE_BYTES])[:_SAMPLE_BYTES] if run.start() else b""
+
+
+# --- Other versions of FHIR: DSTU2, STU3 and R5 -----------------------------------------------------------------------
+# Only what decides about the filing of a record is renamed: types, and elements with clinical dates.
+
+
+_R4_TYPE_NAMES = {
+    "BodySite": "BodyStructure",
+    "DeviceComponent": "DeviceMetric",
+    "DeviceDispense": "DeviceUseStatement",
+    "DeviceUsage": "DeviceUseStatement",
+    "DeviceUseRequest": "DeviceRequest",
+    "DiagnosticOrder": "ServiceRequest",
+    "EligibilityRequest": "CoverageEligibilityRequest",
+    "EligibilityResponse": "CoverageEligibilityResponse",
+    "GenomicStudy": "MolecularSequence",
+    "ImagingManifest": "ImagingStudy",
+    "ImagingObjectSelection": "ImagingStudy",
+    "ImagingSelection": "ImagingStudy",
+    "MedicationOrder": "MedicationRequest",
+    "MedicationPrescription": "MedicationRequest",
+    "MedicationUsage": "MedicationStatement",
+    "ProcedureRequest": "ServiceRequest",
+    "ReferralRequest": "ServiceRequest",
+    "Sequence": "MolecularSequence",
+}
+_R4_ELEMENT_NAMES = {
+    "AllergyIntolerance": {"assertedDate": "recordedDate"},
+    "Condition": {"assertedDate": "recordedDate", "dateRecorded": "recordedDate"},
+    "DeviceUseStatement": {"whenUsed": "timingPeriod"},
+    "Encounter": {"actualPeriod": "period"},
+    "Immunization": {"date": "occurrenceDateTime"},
+    "MedicationAdministration": {
+        "effectiveTimeDateTime": "effectiveDateTime",
+        "effectiveTimePeriod": "effectivePeriod",
+        "occurenceDateTime": "effectiveDateTime",  # R5 writes it so.
+        "occurencePeriod": "effectivePeriod",
+    },
+    "MedicationRequest": {"dateWritten": "authoredOn"},
+    "Procedure": {f"occurrence{kind}": f"performed{kind}" for kind in ("DateTime", "Period", "Age", "Range", "String")},
+    "ServiceRequest": {"orderedOn": "authoredOn", "scheduledDateTime": "occurrenceDateTime"},
+}
+"""By the type in R4: the elements of other versions, and what R4 calls them."""
+
+
+def in_r4(resource: dict[str, Any]) -> dict[str, Any]:
+    """Return a resource as R4 writes it, or itself if there is nothing to rename."""
+    kind = str(resource.get("resourceType"))
+    known = _R4_TYPE_NAMES.get(kind, kind)
+    elements = _R4_ELEMENT_NAMES.get(known, {})
+    if known == kind and not elements.keys() & resource.keys():
+        return resource
+    renamed = {elements[name]: value for name, value in resource.items() if name in elements}
+    # What has R4's own name counts.
+    return renamed | {name: value for name, value in resource.items() if name not in elements} | {"resourceType": known}

@@ -1,0 +1,626 @@
+"""Reads which patient a FHIR R4 resource is about, and compares patients by number, name and birth date."""
+
+import re
+import unicodedata
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import date
+from itertools import pairwise
+from typing import Any, Literal
+from urllib.parse import unquote
+
+import msgspec
+
+from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
+
+# --- Whom a resource is about -----------------------------------------------------------------------------------------
+
+
+_REFERENCE = re.compile(r"(?:(?P<base>https?://.+)/)?(?P<type>[A-Z][A-Za-z]+)/(?P<id>[^/?#|\s]+)(?:/_history/[^/]*)?")
+_SEARCH = re.compile(r"Patient\?identifier=(?P<system>[^|&]*)\|(?P<value>[^&]+)")
+
+_SHARED_TYPES = frozenset({"BA", "GI", "GN", "MB", "NII", "NIIP", "SN", "XV"})
+"""HL7's types of the numbers of bank accounts, guarantors, insurers, health plans and their subscribers."""
+_PLACEHOLDER = re.compile(r"|0+|x+|9{7,}|([0-9])\1{8,}|unk|unknown|unbekannt|asku|none|null|na|nav|ni|notavailable")
+_SOCIAL_SECURITY = ("http://hl7.org/fhir/sid/us-ssn", "urn:oid:2.16.840.1.113883.4.1")
+_NULL_FLAVORS = ("http://terminology.hl7.org/CodeSystem/v3-NullFlavor", "urn:oid:2.16.840.1.113883.5.1008")
+
+Verdict = Literal["this", "another", "no patient", "unknown"]
+
+
+@dataclass(frozen=True, slots=True)
+class PatientNames:
+    """What a file calls one patient.
+
+    Attributes:
+        ids: the id of the Patient resource; two, if systems disagree.
+        urls: its ``fullUrl``.
+        identifiers: system and value of each number that a hospital gave the patient.
+        entries: the type of each other resource in the file, by its ``fullUrl`` and as ``Type/id``.
+    """
+
+    ids: frozenset[str] = frozenset()
+    urls: frozenset[str] = frozenset()
+    identifiers: frozenset[tuple[str, str]] = frozenset()
+    entries: Mapping[str, str] = field(default_factory=dict)
+
+    def judge(self, reference: Any, contained: Mapping[str, dict[str, Any]]) -> Verdict:
+        """Say whether a Reference means this patient. Its ``display`` proves nothing: two people share a name."""
+        if not isinstance(reference, dict):
+            return "unknown"
+        by_number = self._by_number(reference.get("identifier"))
+        text = reference.get("reference")
+        if not isinstance(text, str):
+            is_other_type = reference.get("type") not in (None, "Patient")
+            return "no patient" if is_other_type and by_number != "this" else by_number
+        verdict = self._by_text(text, contained)
+        # Both are given, and contradict each other: then nobody can tell.
+        return "another" if verdict == "this" and by_number == "another" else verdict
+
+    def has_entry(self, url: str) -> bool:
+        """Tell whether the file holds what is at this address; exports without a ``fullUrl`` still refer by it."""
+        name = url.partition("/_history/")[0]
+        return name in self.entries or "/".join(name.split("/")[-2:]) in self.entries
+
+    def within(self, bundle: dict[str, Any]) -> "PatientNames":
+        """Return what a Bundle calls the patient beside that: it may have a Patient entry of its own."""
+        ids, urls, identifiers, entries = set(self.ids), set(self.urls), set(self.identifiers), dict(self.entries)
+        for entry in values_at(bundle, "entry"):
+            resource = entry.get("resource") if isinstance(entry, dict) else None
+            if not isinstance(resource, dict):
+                continue
+            url = str(entry.get("fullUrl", ""))
+            numbers = numbers_of(resource)
+            if resource.get("resourceType") == "Patient" and (resource.get("id") in ids or numbers & identifiers):
+                ids |= {str(resource["id"])} if "id" in resource else set()
+                identifiers |= numbers
+                urls |= {url} if url else set()
+            elif url:
+                entries[url] = str(resource.get("resourceType"))
+        return PatientNames(frozenset(ids), frozenset(urls), frozenset(identifiers), entries)
+
+    def _by_text(self, text: str, contained: Mapping[str, dict[str, Any]]) -> Verdict:
+        if text in self.urls:
+            return "this"
+        if text.startswith("#"):
+            return self._by_contained(contained.get(text[1:]))
+        if search := _SEARCH.fullmatch(unquote(text)):
+            return self._by_number({"system": search["system"], "value": search["value"]})
+        if text in self.entries:
+            return "no patient" if self.entries[text] != "Patient" else "another"
+        if text.startswith("urn:"):
+            return "this" if text.rpartition(":")[2] in self.ids else "unknown"
+        named = _REFERENCE.fullmatch(text)
+        if named is None:
+            return "unknown"
+        if named["type"] != "Patient":
+            return "no patient"
+        # The same id at another server is another patient.
+        bases = {url.rpartition("/Patient/")[0] for url in self.urls if url.startswith("http")}
+        is_elsewhere = named["base"] is not None and bases and named["base"] not in bases
+        return "this" if named["id"] in self.ids and not is_elsewhere else "another"
+
+    def _by_contained(self, resource: dict[str, Any] | None) -> Verdict:
+        if resource is None:
+            return "unknown"
+        if resource.get("resourceType") != "Patient":
+            return "no patient"
+        verdicts = {self._by_number(each) for each in values_at(resource, "identifier")}
+        return "this" if "this" in verdicts else "unknown"
+
+    def _by_number(self, identifier: Any) -> Verdict:
+        if not isinstance(identifier, dict) or "value" not in identifier:
+            return "unknown"
+        number = (str(identifier.get("system", "")), str(identifier["value"]))
+        if number in self.identifiers:
+            return "this"
+        return "another" if number[0] in {system for system, _ in self.identifiers} else "unknown"
+
+
+def numbers_of(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
+    """Return system and value of each of a Patient's identifiers."""
+    found = [each for each in values_at(person, "identifier") if isinstance(each, dict) and "value" in each]
+    return frozenset((str(each.get("system", "")), str(each["value"])) for each in found)
+
+
+def shared_numbers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
+    """Return the numbers of a Patient whose type says that others may have them too, such as a family's policy.
+
+    Return none if the Patient has no other number: then its system uses them for patients.
+    """
+    listed = [each for each in values_at(person, "identifier") if isinstance(each, dict)]
+    shared = numbers_of({"identifier": [each for each in listed if _is_shared(each)]})
+    others = (f"{system}|{value}" for system, value in numbers_of(person) - shared if not value.startswith("did:"))
+    return shared if shared and not all(map(is_placeholder, others)) else frozenset()
+
+
+def _is_shared(identifier: dict[str, Any]) -> bool:
+    types = {str(each).upper() for each in values_at(identifier, "type.coding.code")}
+    return "MR" not in types and not _SHARED_TYPES.isdisjoint(types)
+
+
+def is_placeholder(number: str) -> bool:
+    """Tell whether a ``system|value`` only says that the number is not known, such as 999-99-9999 or UNKNOWN."""
+    system, _, value = number.rpartition("|")
+    plain = re.sub(r"[\W_]", "", value.casefold())
+    is_invented = system in _SOCIAL_SECURITY and plain in ("123456789", "987654321", "000000001")
+    return system in _NULL_FLAVORS or is_invented or _PLACEHOLDER.fullmatch(plain) is not None
+
+
+def merged_with(person: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the References to the Patients that a Patient replaces, or is replaced by. They are one person."""
+    links = [each for each in values_at(person, "link") if isinstance(each, dict)]
+    merges = [each for each in links if each.get("type") in ("replaces", "replaced-by")]
+    return [other for each in merges for other in values_at(each, "other") if isinstance(other, dict)]
+
+
+def merged_numbers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
+    """Return the identifiers by which a Patient names those that it was merged with."""
+    others = merged_with(person)
+    searches = [_SEARCH.fullmatch(unquote(str(other.get("reference")))) for other in others]
+    return frozenset((each["system"], each["value"]) for each in searches if each).union(*map(numbers_of, others))
+
+
+def merged_ids(person: dict[str, Any]) -> frozenset[str]:
+    """Return the ids by which a Patient names those that it was merged with."""
+    named = [_REFERENCE.fullmatch(str(other.get("reference"))) for other in merged_with(person)]
+    return frozenset(each["id"] for each in named if each and each["type"] == "Patient")
+
+
+def same_people(patients: Sequence[tuple[dict[str, Any], Collection[str]]]) -> list[list[int]]:
+    """Group Patients that are merged or repeated. Each is given with its addresses, and returned by its position."""
+    named = defaultdict[object, list[int]](list)
+    for place, (person, urls) in enumerate(patients):
+        # In a CDA document, the patient has no id.
+        for name in (str(person["id"]) if person.get("id") else numbers_of(person) or place, *urls):
+            named[name].append(place)
+    pairs = [(places[0], place) for places in named.values() for place in places[1:]]
+    for place, (person, _) in enumerate(patients):
+        for number in numbers_of(person):
+            named[number].append(place)
+    for place, (person, _) in enumerate(patients):
+        urls = [str(other.get("reference")) for other in merged_with(person)]
+        pairs += [(place, at) for name in (*merged_ids(person), *merged_numbers(person), *urls) for at in named[name]]
+    groups = [[place] for place in range(len(patients))]
+    for one, other in pairs:
+        smaller, larger = sorted((groups[one], groups[other]), key=len)
+        if smaller is not larger:
+            larger += smaller
+            for place in smaller:
+                groups[place] = larger
+    return [sorted(group) for place, group in enumerate(groups) if group[0] == place]
+
+
+def contained_in(resource: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    """Return the resources that lie in a resource, by the id that its references use."""
+    return {str(each.get("id")): each for each in values_at(resource, "contained") if isinstance(each, dict)}
+
+
+def require_subject(resource: dict[str, Any], patient: PatientNames, contained: Mapping[str, dict[str, Any]]) -> str:
+    """Check that a resource is about a patient. Returns what was guessed: empty if the resource says it itself.
+
+    Raises:
+        FhirError: ``fhir.other_patient``, for somebody else's record, and for one that might be.
+    """
+    kind = str(resource.get("resourceType"))
+    known = R4_TYPES.get(kind)
+    found: set[Verdict] = set()
+    for path, reference in references_of(resource):
+        verdict = patient.judge(reference, contained)
+        is_participant = known is not None and path in known.participants
+        if verdict == "another" or (verdict != "this" and not is_participant):
+            raise FhirError("fhir.other_patient", f"{kind}.{path}", f"{said(reference)} is not provably this patient")
+        found.add(verdict)
+    if "this" in found:
+        return ""
+    if "unknown" in found:
+        raise FhirError("fhir.other_patient", kind, "names nobody who is provably this patient")
+    return "it names no patient; it came with this patient's records"
+
+
+def references_of(resource: dict[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield each element by which a resource names whose record it is, with its path."""
+    known = R4_TYPES.get(str(resource.get("resourceType")))
+    # Other FHIR versions call the patient ``patient`` where R4 has ``subject``, or the other way round.
+    paths = (*known.subjects, *known.participants, "subject", "patient") if known else ("subject", "patient")
+    for path in dict.fromkeys(paths):
+        for reference in values_at(resource, path):
+            yield path, reference
+
+
+def numbers_named(resource: dict[str, Any]) -> tuple[str, ...]:
+    """Return by which numbers a resource names its patient, each as ``system|value``; an id has no system.
+
+    A Patient names itself. A Bundle names the patients of its entries, and those that its entries name.
+    """
+    found: dict[str, None] = {}
+    within = [resource]
+    for each in within:
+        if each.get("resourceType") == "Bundle":
+            within += [value for value in values_at(each, "entry.resource") if isinstance(value, dict)]
+        people = [each] if each.get("resourceType") == "Patient" else []
+        found |= {f"|{person['id']}": None for person in people if "id" in person}
+        contained = contained_in(each)
+        for _, reference in references_of(each):
+            if not isinstance(reference, dict):
+                continue
+            text = str(reference.get("reference"))
+            people += [reference, contained.get(text.removeprefix("#"), {})]
+            named = _REFERENCE.fullmatch(text)
+            if named and named["type"] == "Patient":
+                found[f"|{named['id']}"] = None
+        own = (number for person in people for number in numbers_of(person) - shared_numbers(person))
+        found |= {f"{system}|{value}": None for system, value in own}
+    return tuple(found)
+
+
+def patients_in(resource: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the Patients that a resource contains, also as entries of a Bundle."""
+    within = [resource]
+    for each in within:
+        within += [
+            value
+            for path in ("contained", "entry.resource")
+            for value in values_at(each, path)
+            if isinstance(value, dict)
+        ]
+        if each.get("resourceType") == "Patient":
+            yield each
+
+
+def patient_numbers(resource: dict[str, Any]) -> Iterator[frozenset[tuple[str, str]]]:
+    """Yield the numbers of each patient that a resource names by them alone, or by a Patient that lies in it."""
+    contained = contained_in(resource)
+    for _, reference in references_of(resource):
+        text = reference.get("reference") if isinstance(reference, dict) else ""
+        person = contained.get(text[1:], {}) if isinstance(text, str) else reference
+        is_patient = person.get("resourceType", person.get("type", "Patient")) == "Patient"
+        if is_patient and (numbers := numbers_of(person)):
+            yield numbers
+
+
+def said(reference: Any) -> str:
+    """Return how a Reference names somebody, for a message."""
+    if not isinstance(reference, dict):
+        return str(reference)
+    identifier = reference.get("identifier")
+    number = identifier.get("value") if isinstance(identifier, dict) else None
+    return str(reference.get("reference") or number or reference.get("display") or "an empty reference")
+
+
+# --- Noticing another person under a known number ---------------------------------------------------------------------
+
+
+KEPT_MAX = 16
+"""How many names and birth dates of one person are kept, and how many words of a name."""
+
+_DATE = re.compile(r"([0-9]{4})(?:-?([0-9]{2})(?:-?([0-9]{2}))?)?")
+_ORDER = "multipleBirthInteger"
+_WORD = re.compile(r"[^\W\d_]+")
+# These letters have no form without an accent in Unicode. Apostrophes do not part words.
+_PLAIN = str.maketrans("øłđðıħ", "olddih", "'\u2019\u02bc`") | str.maketrans({"æ": "a", "œ": "o", "þ": "th"})
+_DOUBLED = re.compile(r"(?<=[aou])e|(?<=a)a")
+"""Systems without umlauts write Jürgen as Juergen or as Jurgen."""
+_NO_NAMES = frozenset({"dr", "prof", "med", "mr", "mrs", "ms", "miss", "herr", "frau", "jr", "sr"}) | frozenset(
+    {"baby", "boy", "girl", "newborn", "unknown", "unbekannt", "nn", "nmn"}
+)
+
+
+class Name(msgspec.Struct, frozen=True):
+    """The words of a name. ``given`` is empty if the name is only a text, which does not say what its words are."""
+
+    given: frozenset[str]
+    words: frozenset[str]
+
+    def fits(self, other: "Name") -> bool:
+        """Tell whether both can name one person, who may leave out given names or take a new family name."""
+        if self.given or other.given:
+            return any(one.given and one.given <= two.words for one, two in ((self, other), (other, self)))
+        return self.words <= other.words or other.words <= self.words
+
+
+class Traits(msgspec.Struct, frozen=True):
+    """The names and birth dates of a person. A date is its year, its month and its day, as far as they are known.
+
+    ``orders`` say which child of a multiple birth it is. Newborn twins have no given names yet.
+    """
+
+    names: tuple[Name, ...] = ()
+    births: tuple[tuple[str, ...], ...] = ()
+    orders: tuple[str, ...] = ()
+
+    def differences(self, other: "Traits") -> list[str]:
+        """Return what cannot be the same person's: ``name``, ``birth date``, ``birth order``. Missing traits fit."""
+        fits = {
+            "name": [one.fits(two) for one in self.names for two in other.names],
+            "birth date": [one[: len(two)] == two[: len(one)] for one in self.births for two in other.births],
+            "birth order": [one == two for one in self.orders for two in other.orders],
+        }
+        return [trait for trait, found in fits.items() if found and not any(found)]
+
+    def joined(self, other: "Traits") -> "Traits":
+        """Return the traits of both. A whole date replaces its year or month."""
+        names, births = dict.fromkeys((*self.names, *other.names)), dict.fromkeys((*self.births, *other.births))
+        vague = {birth[:length] for birth in births for length in range(len(birth))}
+        exact, orders = (each for each in births if each not in vague), dict.fromkeys((*self.orders, *other.orders))
+        return Traits(tuple(names)[-KEPT_MAX:], tuple(exact)[-KEPT_MAX:], tuple(orders)[-KEPT_MAX:])
+
+    def hidden(self, digest: Callable[[str], str]) -> "Traits":
+        """Return the traits with a digest in the place of each word and date. They compare as before."""
+        names = (Name(frozenset(map(digest, each.given)), frozenset(map(digest, each.words))) for each in self.names)
+        births = (tuple(map(digest, birth)) for birth in self.births)
+        return Traits(tuple(names), tuple(births), tuple(map(digest, self.orders)))
+
+
+def traits_of(people: Iterable[dict[str, Any]]) -> Traits:
+    """Return the traits of Patient resources that are all about one person."""
+    found = Traits()
+    for person in people:
+        names = [name for each in values_at(person, "name") if isinstance(each, dict) for name in _names(each)]
+        date = _DATE.match(str(person.get("birthDate", "")).strip())
+        parts = [part for part in date.groups() if part and int(part)] if date else []
+        birth = tuple("-".join(parts[: length + 1]) for length in range(len(parts)))
+        orders = tuple(f"child {each}" for each in values_at(person, _ORDER))
+        found = found.joined(Traits(tuple(names), (birth,) if birth else (), orders))
+    return found
+
+
+def trait_elements(person: dict[str, Any]) -> dict[str, Any]:
+    """Return a Patient with only the elements that a node compares or stores."""
+    names = ("name", "birthDate", "gender", "address", _ORDER, "deceasedBoolean", "deceasedDateTime")
+    labels = [{"code": each} for each in sorted(security_labels([person]))]
+    return {name: person[name] for name in names if name in person} | ({"meta": {"security": labels}} if labels else {})
+
+
+def security_labels(people: Iterable[dict[str, Any]]) -> set[str]:
+    """Return the codes of the security labels of Patient resources, in upper case."""
+    return {str(code).strip().upper() for each in people for code in values_at(each, "meta.security.code")}
+
+
+def _names(name: dict[str, Any]) -> list[Name]:
+    given, family = (_words(name, element) for element in ("given", "family"))
+    if given:
+        # Anne-Marie is also written Annemarie.
+        return [Name(frozenset(each), frozenset(each + family)) for each in (given, ["".join(given)])]
+    text = _words(name, "text")
+    # A family name alone says nothing, because it may change.
+    return [Name(frozenset(), frozenset(text))] if len({*text} - {*family}) > (0 if family else 1) else []
+
+
+def _words(name: dict[str, Any], element: str) -> list[str]:
+    return plain_words(" ".join(each for each in values_at(name, element) if isinstance(each, str)))
+
+
+def plain_words(text: str) -> list[str]:
+    """Return the words of a name in lower case, without accents, initials, titles and placeholders."""
+    letters = "".join(each for each in unicodedata.normalize("NFKD", text.casefold()) if not _is_accent(each))
+    words = [word for word in _WORD.findall(letters.translate(_PLAIN)) if word not in _NO_NAMES]
+    return [_DOUBLED.sub("", word) for word in words if len(word) > 1 or not word.isascii()][:KEPT_MAX]
+
+
+def _is_accent(letter: str) -> bool:
+    return unicodedata.category(letter).startswith("M")
+
+
+# --- Names, birth dates and addresses, as files state them and people type them ---------------------------------------
+
+
+TEXT_MAX = 200
+_BORN = re.compile(r"(?!0000)[0-9]{4}(-(0[1-9]|1[0-2])(-(0[1-9]|[12][0-9]|3[01]))?)?")
+_AGE_MAX = 125
+_MONTHS = ["jan|jae", "feb", "mar|mae|mrz", "apr", "may|mai", "jun", "jul", "aug", "sep", "oct|okt", "nov", "dec|dez"]
+_PARTICLES = frozenset(["al", "da", "de", "del", "den", "der", "di", "du", "el", "la", "le", "van", "von", "zu"])
+_USES = ("official", "usual", None)
+# Numbers of social security, driving licences, passports and insurances. Lists should not spread them.
+_OF_STATES = (
+    "http://hl7.org/fhir/sid/",
+    "urn:oid:2.16.840.1.113883.4.1|",
+    "urn:oid:2.16.840.1.113883.4.3.",
+    "urn:oid:2.16.840.1.113883.4.330.",
+    "http://standardhealthrecord.org/fhir/StructureDefinition/passportNumber|",
+    "http://fhir.de/sid/gkv/",
+)
+
+
+SEXES = ("female", "male", "other")
+
+
+class _Particulars(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What tells one person from another.
+
+    Attributes:
+        family: the whole name, if the source does not say which part is the family name.
+        birth_date: as in FHIR; it may be only a year, or a year and a month.
+        former: other family names, such as a birth name. They still find the patient.
+        sex: `female`, `male` or `other`, for studies; empty if it is unknown.
+    """
+
+    given: str = ""
+    family: str = ""
+    birth_date: str = ""
+    address: str = ""
+    former: tuple[str, ...] = ()
+    sex: str = ""
+
+
+class Demographics(_Particulars, frozen=True, kw_only=True):
+    """Who a patient is. Unknown parts are empty. ``death`` is its date, `yes` without one, or `no`."""
+
+    death: str = ""
+
+    @property
+    def has_died(self) -> bool:
+        """Whether the newest file that speaks of it says so."""
+        return self.death not in ("", "no")
+
+    @property
+    def name(self) -> str:
+        """The name as headings show it."""
+        return f"{self.given} {self.family}".strip()
+
+    @property
+    def family_words(self) -> set[str]:
+        """The plain words of all family names. A particle such as "von" counts only together with the rest."""
+        names = [plain_words(each) for each in (self.family or self.given, *self.former)]
+        return {word for words in names for word in ("".join(words), *{*words} - _PARTICLES) if word}
+
+    def updated(self, new: "Demographics") -> "Demographics":
+        """Return these with what a file says. A file that lacks a part, or has a former name, removes nothing."""
+        is_old = new.family in self.former and self.family not in new.former
+        family = self.family if is_old or not new.family else new.family
+        keeps_given = {*plain_words(new.given)} < {*plain_words(self.given)} and bool(new.given or self.family)
+        former = (each for each in (*self.former, self.family, *new.former) if each and each != family)
+        return Demographics(
+            self.given if keeps_given else new.given,
+            family,
+            self.birth_date if self.birth_date.startswith(new.birth_date) else new.birth_date,
+            self.address if is_old else new.address or self.address,
+            tuple(dict.fromkeys(former))[-KEPT_MAX:],
+            new.sex or self.sex,
+            death=self.death if new.death == "yes" and self.has_died else new.death or self.death,
+        )
+
+    def resource(self) -> dict[str, Any]:
+        """Return the name and the birth date as elements of a Patient."""
+        return {"name": [{"given": [self.given], "family": self.family}], "birthDate": self.birth_date}
+
+
+def one_line(text: str) -> str:
+    """Return a text without control characters and repeated spaces, cut to ``TEXT_MAX`` characters."""
+    letters = (" " if unicodedata.category(each) in ("Cc", "Cs") else each for each in text[: 4 * TEXT_MAX])
+    return unicodedata.normalize("NFC", " ".join("".join(letters).split()))[:TEXT_MAX]
+
+
+def demographics_of(people: Sequence[dict[str, Any]]) -> Demographics:
+    """Return what Patient resources say of one person. The first resource counts most."""
+    names = _current_first((each for person in people for each in values_at(person, "name")), _USES)
+    parts = [(_text(each, "given"), _text(each, "family")) for each in names]
+    parts = [each if any(each) else ("", _text(name, "text")) for name, each in zip(names, parts, strict=True)]
+    given, family = next(filter(any, parts), ("", ""))
+    births = (_BORN.match(re.sub(r"\A(\d{4})(\d\d)(\d\d)", r"\1-\2-\3", _text(each, "birthDate"))) for each in people)
+    places = _current_first((each for person in people for each in values_at(person, "address")), ("home", None))
+    return Demographics(
+        given,
+        family,
+        next((each[0] for each in births if each), ""),
+        next(filter(None, map(_address, places)), ""),
+        tuple(dict.fromkeys(each for _, each in parts if each and each != family))[:KEPT_MAX],
+        next((sex for each in people if (sex := _text(each, "gender").lower()) in SEXES), ""),
+        death=next(filter(None, map(_death, people)), ""),
+    )
+
+
+def _death(person: dict[str, Any]) -> str:
+    if stated := _text(person, "deceasedDateTime"):
+        return day[0] if (day := _BORN.match(stated)) else "yes"
+    return {"true": "yes", "false": "no"}.get(str(person.get("deceasedBoolean")).lower(), "")
+
+
+def _current_first(found: Iterable[Any], uses: Sequence[str | None]) -> list[dict[str, Any]]:
+    def rank(each: dict[str, Any]) -> tuple[bool, int]:
+        use = each.get("use")
+        return bool(_text(each, "period.end")), uses.index(use) if use in uses else len(uses)
+
+    return sorted((each for each in found if isinstance(each, dict)), key=rank)
+
+
+def _text(element: dict[str, Any], *paths: str) -> str:
+    return one_line(" ".join(each for path in paths for each in values_at(element, path) if isinstance(each, str)))
+
+
+def _address(place: dict[str, Any]) -> str:
+    lines = (_text(place, "line"), _text(place, "postalCode", "city"))
+    return one_line(", ".join(filter(None, lines))) or _text(place, "text")
+
+
+def birth_dates(text: str, today: date) -> list[str]:
+    """Return the birth dates that a typed date can mean. 2/9/1951 has two meanings, and 30.2.1951 has none."""
+    plain = unicodedata.normalize("NFKC", text).casefold().replace("ä", "ae").strip()
+    plain = re.sub(r"(?<=\d)(st|nd|rd|th)\b|t\d\d:.*", "", plain)
+    numbers, words = re.findall(r"[0-9]+", plain), re.findall(r"[a-z]{3,}", plain)
+    readings: list[Sequence[str]] = []
+    if words and len(numbers) == 2:
+        # A passport names the month in two languages.
+        months = [str(place) for place, names in enumerate(_MONTHS, 1) if re.match(names, words[-1])]
+        day, year = sorted(numbers, key=len)
+        readings = [(year, month, day) for month in months]
+    elif len(numbers) == 1 and not words and len(digits := numbers[0]) in (6, 8):
+        readings = [(digits[:-4], digits[-4:-2], digits[-2:]), (digits[4:], digits[2:4], digits[:2])]
+    elif len(numbers) == 3 and not words:
+        readings = [numbers] if len(numbers[0]) == 4 else [numbers[::-1]]
+        if len(numbers[0]) < 4 and "." not in plain:
+            readings.append((numbers[2], numbers[0], numbers[1]))
+    found = []
+    for year, month, day in readings:
+        for century in ("19", "20") if len(year) == 2 else ("",):
+            with suppress(ValueError, OverflowError):
+                found.append(date(int(century + year), int(month), int(day)))
+    # A child may be born on a day that has not begun in UTC.
+    possible = (each for each in found if (each - today).days <= 1 and today.year - each.year <= _AGE_MAX)
+    return list(dict.fromkeys(each.isoformat() for each in possible))
+
+
+def distance(typed: str, person: Demographics, *, needs_given: bool = False) -> int | None:
+    """Return how many letters of a typed name differ from a patient's; None if it is not their name.
+
+    The order of the words does not count, and either side may have more given names. The family name is enough, unless
+    ``needs_given``.
+    """
+    words = plain_words(typed)
+    given, family = plain_words(person.given), plain_words(person.family)
+    if words and "".join(words) in ("".join(given + family), "".join(family + given)):
+        return 0
+    # Anne-Marie is also written Annemarie.
+    runs = [
+        range(start, end) for start in range(len(words)) for end in range(start + 1, min(start + 4, len(words) + 1))
+    ]
+    spelled = {run: "".join(words[run.start : run.stop]) for run in runs}
+    firsts, lasts = {*given, *map("".join, pairwise(given))} if given else {*family}, person.family_words
+    found = []
+    for run, last in spelled.items():
+        if (wrong := _nearest(last, lasts)) is None:
+            continue
+        others = [word for other, word in spelled.items() if not {*other} & {*run}]
+        found += [wrong + more for word in others if (more := _nearest(word, firsts)) is not None]
+        if not needs_given and all(
+            word in lasts or word in _PARTICLES for word in words[: run.start] + words[run.stop :]
+        ):
+            found.append(wrong)
+        elif not needs_given and not given and len(family) == 1:
+            found.append(wrong + 1)  # The hospital knows no given name, as of a newborn.
+    return min(found, default=None)
+
+
+def _nearest(word: str, known: Iterable[str]) -> int | None:
+    """Return the fewest typing errors between a word and a known one: at most one, or two in a long word."""
+    found = []
+    for each in known:
+        longest = max(len(word), len(each))
+        allowed = 0 if longest < 4 else 1 if longest < 8 else 2
+        found += [errors for errors in range(allowed + 1) if _is_within(word, each, errors)]
+    return min(found, default=None)
+
+
+def _is_within(one: str, other: str, errors: int) -> bool:
+    """Tell whether two words differ by at most so many missing, added, wrong or swapped letters."""
+    if one == other or not errors or abs(len(one) - len(other)) > errors:
+        return one == other
+    same = next((place for place, pair in enumerate(zip(one, other, strict=False)) if pair[0] != pair[1]), None)
+    if same is None:
+        return True
+    one, other = one[same:], other[same:]
+    rests = [(one[1:], other), (one, other[1:]), (one[1:], other[1:])]
+    rests += [(one[2:], other[2:])] if one[:2] == other[1::-1] else []
+    return any(_is_within(*rest, errors - 1) for rest in rests)
+
+
+def is_of_state(number: str) -> bool:
+    """Tell whether a state has issued a ``system|value``, as it does a social security number."""
+    return number.startswith(_OF_STATES)
+
+
+def number_to_show(numbers: Iterable[str]) -> str:
+    """Return the first ``system|value`` that is likely a hospital's own: with a system, and not issued by a state."""
+    return min(numbers, key=lambda each: (is_of_state(each), each.startswith("|")))

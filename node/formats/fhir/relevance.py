@@ -1,0 +1,88 @@
+"""Tells how much a resource matters for a patient's chart, so that a custodian can say so before anybody reads it."""
+
+import re
+from functools import partial
+from typing import Any, Literal
+
+from node.formats.fhir.elements import values_at
+
+Relevance = Literal["paperwork", "lasting"]
+"""A chart opens no ``paperwork``: bills and questionnaires. It opens ``lasting`` facts however old they are:
+alerts, a stay that goes on, current medicines and problems, critical results, pregnancy and the blood group."""
+
+_PAPERWORK_TYPES = frozenset(
+    {"Account", "ChargeItem", "Claim", "ClaimResponse", "Coverage", "ExplanationOfBenefit", "Invoice"}
+    | {"PaymentNotice", "PaymentReconciliation", "Questionnaire", "QuestionnaireResponse"}
+)
+# Some systems file questionnaires as laboratory results. These are LOINC's codes of the common ones.
+_QUESTIONNAIRES = re.compile(
+    r"(32624|54899|56051|56799|63512|63586|67875|71802|76437|76501|82589|9302[5-9]|9303[0-8]"  # PRAPARE
+    r"|55757|55758|44249|44261|89204|89206|69737|70274|72109|75626)-\d"  # PHQ-2, PHQ-9, GAD-7, AUDIT-C
+)
+# Some systems file these as questionnaires: smoking, alcohol, and the Glasgow Coma Scale.
+_NEEDED_AT_ONCE = frozenset({"72166-2", "11331-6", "9269-2"})
+# Blood group and red cell antibodies, as in ``node/web/pages/summary/results.js``.
+_BLOOD_GROUP = frozenset({"882-1", "883-9", "884-7", "10331-7", "1305-2", "34530-6", "888-8", "890-4"})
+_BLOOD_GROUP_NAME = re.compile(
+    r"\b(AB[O0]|blood (group|type)|blutgruppe|rhesus\w*|rh (type|group|factor))\b", re.IGNORECASE
+)
+_PREGNANCY_STATUS = "82810-3"
+# The banner shows a stay that goes on, as in ``node/web/pages/summary/events.js``.
+_STAYS = frozenset({"IMP", "ACUTE", "NONAC", "EMER", "OBSENC", "SS"})
+_GOING_ON = frozenset({"in-progress", "arrived", "triaged", "onleave"})
+# As in ``node/web/pages/summary/values.js``.
+_CRITICAL = frozenset({"HH", "LL", "AA"})
+_CRITICAL_NAME = re.compile(r"\b(critical|crit\b|panic|kritisch)", re.IGNORECASE)
+# As in ``node/web/pages/summary/alerts.js``.
+_DIRECTIVES = frozenset({"adr", "acd", "dnr", "polst", "hcd", "75320-2", "42348-3", "84095-9"})
+_NO_RESUSCITATION = re.compile(
+    r"^(304253006|Z66)|\b(DNA?R|DNACPR|do not (attempt )?resuscitat|keine reanimation)", re.IGNORECASE
+)
+_ENDED = frozenset({"inactive", "resolved", "revoked", "rejected", "entered-in-error"})
+
+
+def relevance_of(resource: dict[str, Any]) -> Relevance | None:
+    """Return a resource's relevance; None for all that a chart opens if they are among the newest."""
+    kind, codes = str(resource.get("resourceType")), _texts(resource, "code.coding.code")
+    if _is_lasting(kind, resource):
+        return "lasting"
+    if kind not in ("Observation", "DiagnosticReport"):
+        return "paperwork" if kind in _PAPERWORK_TYPES else None
+    is_survey = "survey" in _texts(resource, "category.coding.code") or any(map(_QUESTIONNAIRES.fullmatch, codes))
+    is_needed = codes & _NEEDED_AT_ONCE or _texts(resource, "interpretation.coding.code") - {"N", "NEG"}
+    return "paperwork" if is_survey and not is_needed else None
+
+
+def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
+    texts = partial(_texts, resource)
+    holds = not texts("status", "clinicalStatus.coding.code", "verificationStatus.coding.code") & _ENDED
+    match kind:
+        case "Flag" | "AdverseEvent" | "DetectedIssue":
+            return holds
+        case "Consent":
+            return holds and bool(texts("scope.coding.code", "category.coding.code") & _DIRECTIVES)
+        case "ServiceRequest":
+            names = texts("code.coding.code", "code.coding.display", "code.text")
+            return holds and bool(resource.get("doNotPerform") or any(map(_NO_RESUSCITATION.search, names)))
+        case "Encounter":
+            return bool(texts("status") & _GOING_ON and texts("class.code") & _STAYS)
+        case "MedicationRequest" | "MedicationStatement":
+            return bool(texts("status") & {"active", "on-hold"})
+        case "Condition":
+            # Many systems never end the diagnosis of a visit.
+            return holds and texts("category.coding.code") != {"encounter-diagnosis"}
+        case "Observation" | "DiagnosticReport":
+            flags = [f"{part}interpretation" for part in ("", "component.", "contained.")]
+            names = texts(*(f"{flag}.{name}" for flag in flags for name in ("text", "coding.display", "coding.code")))
+            return bool(
+                {name.upper() for name in names} & _CRITICAL
+                or any(map(_CRITICAL_NAME.search, names))
+                or any(map(_CRITICAL_NAME.match, texts("conclusion")))
+                or texts("code.coding.code") & (_BLOOD_GROUP | {_PREGNANCY_STATUS})
+                or any(map(_BLOOD_GROUP_NAME.search, texts("code.text", "code.coding.display")))
+            )
+    return False
+
+
+def _texts(resource: dict[str, Any], *paths: str) -> set[str]:
+    return {str(each)[:256] for path in paths for each in values_at(resource, path)}

@@ -1,0 +1,165 @@
+"""Reads what a message of HL7 version 2 announces: its event, its patients and their visit."""
+
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from node.formats.hl7v2.parser import Message
+
+_SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV")
+_LINE = re.compile(rb"[^\r\n]+")
+_TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
+_INDICATORS = (("PD1", 12), ("PV2", 22))
+_NO_RESTRICTIONS = ("NO", "OI")
+"""None, and opt in."""
+SEGMENTS_BYTES_MAX = 64 << 10
+
+
+class Identifier(NamedTuple):
+    """A number in PID-3 or MRG-1: its value, all names of its assigning authority, and its type."""
+
+    value: str
+    authorities: frozenset[str]
+    kind: str
+
+
+class Subject(NamedTuple):
+    """The patient of one PID segment, and the numbers that a merge takes away.
+
+    ``protections`` are the restrictions of access that the message sets or ends, such as ``PD1-12`` or ``ARV LOC``.
+    """
+
+    identifiers: tuple[Identifier, ...]
+    merged: tuple[Identifier, ...]
+    resource: dict[str, Any]
+    protections: dict[str, bool]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Notice:
+    """A message without its clinical content. ``kind`` and ``event`` are such as ADT and A01.
+
+    Attributes:
+        fingerprint: the same if the message is sent again, also with a new time of sending.
+        event_s: when the event happened, by EVN; 0 if the message does not say.
+        patient_class: PV1-2, such as I for an inpatient.
+        visit, former_visit: the numbers in PV1-19 and MRG-5; empty if there is none.
+        is_correction: it may report that the text of a document or a report has changed.
+    """
+
+    kind: str
+    event: str
+    is_production: bool
+    fingerprint: str
+    event_s: int
+    patient_class: str
+    visit: str
+    former_visit: str
+    is_correction: bool
+    subjects: tuple[Subject, ...]
+
+
+def read_notice(message: bytes) -> Notice:
+    """Read a message.
+
+    Raises:
+        ValueError: it is damaged.
+    """
+    # Imported late: few nodes need the library.
+    from node.formats.hl7v2.parser import Message, header_errors
+
+    header = header_of(message)
+    if len(header) < 9:
+        raise ValueError("it does not begin with a whole MSH segment")
+    lines = [each for line in _LINE.finditer(message) if (each := line[0].lstrip())[:3] in _SEGMENTS]
+    lines = [each for each in lines if each.rstrip() not in (b"PD1", b"PV2")]
+    if sum(map(len, lines)) > SEGMENTS_BYTES_MAX:
+        raise ValueError(f"its segments about patients have more than {SEGMENTS_BYTES_MAX} bytes")
+    if sum(each.startswith(b"MSH") for each in lines) > 1:
+        raise ValueError("it is a batch; send each message in a frame of its own")
+    if not all(each[3:4] == lines[0][3:4] for each in lines):
+        raise ValueError("a segment has no fields, or another separator than MSH")
+    first, *others = _text_of(b"\r".join(lines), header[17] if len(header) > 17 else "").split("\r")
+    # Since version 2.9, ARV comes before the first patient.
+    start, *groups = re.split(r"\r(?=PID)", "\r".join((first, *others)))
+    with header_errors():
+        whole = Message("\r".join((first, *others)))
+        kind, event, *_ = next(whole.all("MSH", 9), ["", ""])
+        return Notice(
+            kind=kind.upper(),
+            event=(event or whole.first("EVN", 1)).upper(),
+            is_production=whole.first("MSH", 11).upper() not in ("T", "D"),
+            fingerprint=_fingerprint(header, lines[1:]),
+            event_s=_seconds(whole.first("EVN", 6) or whole.first("EVN", 2)),
+            patient_class=whole.first("PV1", 2).upper(),
+            visit=whole.first("PV1", 19).strip('"'),
+            former_visit=whole.first("MRG", 5).strip('"'),
+            is_correction=kind.upper() == "MDM" or _has_corrected_order(message, lines[0][3:4]),
+            subjects=tuple(_subject_of(Message(f"{start}\r{each}")) for each in groups),
+        )
+
+
+def control_id(message: bytes) -> str:
+    """Return the sender's id of a message; empty if it has none."""
+    return "".join(header_of(message)[9:10])[:64]
+
+
+def header_of(message: bytes) -> list[str]:
+    """Return the fields of MSH byte for byte, so that MSH-n is at n - 1."""
+    line = _LINE.match(message[:SEGMENTS_BYTES_MAX].lstrip())
+    text = line[0].decode("latin-1") if line else ""
+    return text.split(text[3]) if text.startswith("MSH") and len(text) > 8 else []
+
+
+def _fingerprint(header: Sequence[str], segments: Sequence[bytes]) -> str:
+    """Hash sender, event, id and patients: some senders use an id twice. The time stands in for a missing id."""
+    named = (*header[2:4], header[8], "".join(header[9:10]) or header[6])
+    return blake2b(repr((named, [each.rstrip() for each in segments])).encode(), digest_size=16).hexdigest()
+
+
+def _seconds(text: str) -> int:
+    """Return a time of HL7 as seconds since 1970, or 0. Without a zone, it only compares with others of its sender."""
+    with suppress(ValueError):
+        if found := _TIME.fullmatch(text):
+            return int(datetime.strptime(found[1].ljust(14, "0") + (found[2] or "Z"), "%Y%m%d%H%M%S%z").timestamp())
+    return 0
+
+
+def _has_corrected_order(message: bytes, bar: bytes) -> bool:
+    """Tell whether an OBR segment has the status C in its field 25."""
+    orders = (line[0].split(bar, 26) for line in re.finditer(rb"(?<=[\r\n])OBR[^\r\n]*", message))
+    return any(each[25:26] == [b"C"] for each in orders)
+
+
+def _text_of(segments: bytes, character_set: str) -> str:
+    """Decode as UTF-8 if possible, because many senders state a wrong MSH-18, or none."""
+    stated = re.fullmatch(r"8859/(\d\d?)", character_set.strip())
+    for encoding in ("utf-8", f"iso8859-{stated[1]}" if stated and stated[1] != "1" else "cp1252"):
+        with suppress(ValueError, LookupError):
+            return segments.decode(encoding)
+    raise ValueError("its character set is not UTF-8 or ISO 8859")
+
+
+def _subject_of(message: "Message") -> Subject:
+    def identifiers(segment: str, field: int) -> tuple[Identifier, ...]:
+        found = (each for each in message.all(segment, field) if each[0])
+        return tuple(Identifier(each[0], message.authorities(each[3]), each[4].upper()) for each in found)
+
+    return Subject(identifiers("PID", 3), identifiers("MRG", 1), message.patients()[0], _protections(message))
+
+
+def _protections(message: "Message") -> dict[str, bool]:
+    """Read the protection indicators and the access restrictions. A field that is empty changes nothing."""
+    stated = {f"{segment}-{field}": message.first(segment, field).upper() for segment, field in _INDICATORS}
+    found = {name: value not in ("N", "0", '""') for name, value in stated.items() if value}
+    for action, value in message.pairs("ARV", 2, 3):
+        if value.upper() in _NO_RESTRICTIONS:
+            found["ARV"] = False
+        else:
+            found[f"ARV {value.upper()[:32]}".strip()] = action.upper() != "D"
+    return found

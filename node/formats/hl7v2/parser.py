@@ -1,0 +1,227 @@
+"""Reads messages of HL7 version 2 as resources: patient, date, confidentiality, codes, text and documents.
+
+The resources only say how a message is filed. They do not translate its clinical content, and are never shown.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import hl7
+
+from node.formats.fhir.file_formats import ELEMENTS_MAX, GZIP, LOCAL_SYSTEM, PARTIAL, date_of, death_of
+from node.formats.text_extraction import PDF, ZIP, from_base64
+
+Json = dict[str, Any]
+
+_LINE_END = re.compile(r"[\r\n\x0b\x1c]+")
+_ENVELOPE = ("FHS", "BHS", "BTS", "FTS")
+# Segments about people, places and insurances. Their words say nothing about the patient's health.
+_NOT_SAID = frozenset({"MSH", "PID", "PD1", "NK1", "GT1", "IN1", "IN2", "IN3", "SFT"})
+# The resource that a segment stands for, and the field with its code.
+_ENTRIES = {
+    "AL1": ("AllergyIntolerance", 3),
+    "IAM": ("AllergyIntolerance", 3),
+    "DG1": ("Condition", 3),
+    "PRB": ("Condition", 3),
+    "PR1": ("Procedure", 3),
+    "RXO": ("MedicationRequest", 1),
+    "RXE": ("MedicationRequest", 2),
+    "RXA": ("MedicationAdministration", 5),
+}
+_DATES = (("OBR", 7), ("TXA", 4), ("TXA", 6), ("RXA", 3), ("OBX", 14), ("PV1", 44), ("EVN", 2), ("MSH", 7))
+"""The first of these fields that a message has dates it."""
+_CONFIDENTIALITY = (("TXA", 18), ("ORC", 28), ("ARV", 4), ("MSH", 26), ("MSH", 27), ("MSH", 28))
+# Codes of HL7's tables 0177 and 0272 that are no labels of FHIR, or mean something else there.
+_LABELS = {"AID": "HIV", "U": "N", "UC": "N", "RE": "R", "VR": "V"}
+_SYSTEMS = {"LN": "http://loinc.org", "SCT": "http://snomed.info/sct", "I9": "ICD-9", "I9C": "ICD-9"}
+_SYSTEMS |= dict.fromkeys(("I10", "I10C"), "ICD-10")
+_WORD_MAX = 200
+_FILE_BEGINNINGS = (PDF, ZIP, GZIP, b"{\\rtf", b"<?xml", b"<Clin", b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*")
+
+
+def resources_in_hl7(text: str) -> list[Json]:
+    """Return a resource for each message of a file. Its lines may end in any way, and it may be a batch.
+
+    Raises:
+        ValueError: it is damaged, or too large.
+    """
+    messages = list[list[str]]()
+    for line in filter(None, _LINE_END.split(text)):
+        if line.startswith("MSH"):
+            messages.append([line])
+        elif messages and line[3:4] != messages[-1][0][3:4] and len(line) != 3:
+            # Some senders break a long field into lines.
+            messages[-1].append("\n" + line)
+        elif messages and not line.startswith(_ENVELOPE):
+            messages[-1].append("\r" + line)
+    if not messages:
+        raise ValueError("HL7 version 2 without a message")
+    if not all(any(line.startswith("\r") for line in lines) for lines in messages):
+        raise ValueError("HL7 version 2 with only a header, or without line ends")
+    if sum(map(text.count, {"\r", "\n", *(each for lines in messages for each in lines[0][3:8])})) > ELEMENTS_MAX:
+        raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
+    with header_errors():
+        return [Message("".join(lines)).resource() for lines in messages]
+
+
+@contextmanager
+def header_errors() -> Iterator[None]:
+    """Raise a ValueError if a ``Message`` cannot be read."""
+    try:
+        yield
+    except (hl7.ParseException, AssertionError, IndexError):
+        raise ValueError("HL7 version 2 with a damaged header") from None
+
+
+class Message:
+    """One message."""
+
+    def __init__(self, text: str) -> None:
+        self._segments = defaultdict[str, list[hl7.Segment]](list)
+        for segment in hl7.parse(text):
+            self._segments[str(segment[0])].append(segment)
+        field, component, repetition, escape, sub = list(text[3:8])
+        self._sub = sub
+        self._escaped = {"F": field, "S": component, "R": repetition, "E": escape, "T": sub, "H": "", "N": ""}
+        self._escape = re.compile(f"{re.escape(escape)}([.A-Z][\\w +-]{{0,200}}){re.escape(escape)}")
+
+    def resource(self) -> Json:
+        """Return a DiagnosticReport for results, a Composition for a letter, and a Basic for any other message."""
+        kind = self.first("MSH", 9)
+        day = next(filter(None, (date_of(self.first(*place)) for place in _DATES)), "")
+        levels = (parts[0].upper() for place in _CONFIDENTIALITY for parts in self.all(*place) if parts[0])
+        found: Json = {
+            "meta": {"security": [{"code": _LABELS.get(each, each)} for each in levels]},
+            "subject": {"reference": "#patient"},
+            "text": {"div": "\n".join(self._words())},
+            "reasonCode": [*self._concepts("OBX", 3), *self._concepts("OBX", 5, types=("CE", "CWE", "CNE"))],
+            "contained": [
+                *self.patients(),
+                *self._entries(is_vaccination=kind == "VXU"),
+                *({"resourceType": "Binary", "data": each} for each in self._files()),
+            ],
+        }
+        if any(self._value(each, 2) == "RP" for each in self._named("OBX")):
+            found[PARTIAL] = True  # It only points to a document.
+        if self._named("TXA"):
+            return found | {"resourceType": "Composition", "date": day, "type": self._concepts("TXA", 2)}
+        if not self._named("OBR"):
+            return found | {"resourceType": "Basic", "created": day}
+        days = {date_of(parts[0]) for parts in self.all("OBR", 7)} - {""}
+        report = {"category": self._concepts("OBR", 24), "code": self._concepts("OBR", 4)}
+        if any(self._value(each, 2) not in ("ED", "RP") for each in self._named("OBX")):
+            found["contained"].append(report | {"resourceType": "Observation"})
+        return found | report | {"resourceType": "DiagnosticReport", "effectiveDateTime": sorted(days) or day}
+
+    def patients(self) -> list[Json]:
+        """Return a Patient for each PID segment."""
+        return [*map(self._patient, self._named("PID"))]
+
+    def authorities(self, authority: str) -> frozenset[str]:
+        """Return all names of an assigning authority: as it is written, and as FHIR has it."""
+        names = {*authority.split(self._sub)[:2]} - {""}
+        return frozenset({*names, self._system(authority)} if names else ())
+
+    def _entries(self, *, is_vaccination: bool) -> Iterator[Json]:
+        for name, (kind, field) in _ENTRIES.items():
+            if self._named(name):
+                stated = "Immunization" if is_vaccination and name == "RXA" else kind
+                yield {"resourceType": stated, "code": self._concepts(name, field)}
+
+    def _patient(self, segment: hl7.Segment) -> Json:
+        numbers = (parts for field in (3, 2) for parts in self._field(segment, field) if parts[0])
+        return {
+            "resourceType": "Patient",
+            "id": "patient",
+            "identifier": [{"system": self._system(parts[3]), "value": parts[0]} for parts in numbers],
+            "name": [{"family": parts[0], "given": [parts[1]]} for parts in self._field(segment, 5)],
+            "birthDate": date_of(self._value(segment, 7)),
+            **death_of(self._value(segment, 29), has_died=self._value(segment, 30).upper() == "Y"),
+        }
+
+    def _system(self, authority: str) -> str:
+        """Return an assigning authority as FHIR has it, if it has an OID or a URI. Otherwise return its local name."""
+        name, universal, *_ = (*authority.split(self._sub), "")
+        found = universal or name or LOCAL_SYSTEM
+        return f"urn:oid:{found}" if re.fullmatch(r"\d+(\.\d+)+", found) else found
+
+    def _files(self) -> list[bytes]:
+        """Return the encapsulated documents. A long one may continue in the following segments."""
+        files, before = list[bytearray](), None
+        for segment in self._named("OBX"):
+            is_file, code = self._value(segment, 2) == "ED", self._value(segment, 3)
+            for parts in self._field(segment, 5):
+                # Some senders put base64 into a field for text.
+                if not is_file and not any(len(each) > _WORD_MAX and " " not in each for each in parts):
+                    continue
+                piece = _decoded(parts)
+                if code == before and not piece.startswith(_FILE_BEGINNINGS):
+                    files[-1] += piece
+                else:
+                    files.append(bytearray(piece))
+                before = code
+        return [bytes(each) for each in files]
+
+    def _words(self) -> Iterator[str]:
+        for segment in (each for name, named in self._segments.items() if name not in _NOT_SAID for each in named):
+            is_file = str(segment[0]) == "OBX" and self._value(segment, 2) == "ED"
+            fields = (number for number in range(1, len(segment)) if not (is_file and number == 5))
+            yield " ".join(
+                part for number in fields for parts in self._field(segment, number) for part in parts if part
+            )
+
+    def _concepts(self, name: str, number: int, types: tuple[str, ...] = ()) -> list[Json]:
+        segments = (each for each in self._named(name) if not types or self._value(each, 2) in types)
+        return [
+            {"coding": [_coding(*parts[first : first + 3]) for first in (0, 3) if any(parts[first : first + 2])]}
+            for segment in segments
+            for parts in self._field(segment, number)
+        ]
+
+    def _named(self, name: str) -> list[hl7.Segment]:
+        return self._segments.get(name, [])
+
+    def all(self, name: str, number: int) -> Iterator[list[str]]:
+        """Yield the components of a field, for each repetition in each segment with a name."""
+        return (parts for segment in self._named(name) for parts in self._field(segment, number))
+
+    def first(self, name: str, number: int) -> str:
+        """Return the first component of such a field; empty if there is none."""
+        return next((parts[0] for parts in self.all(name, number)), "")
+
+    def pairs(self, name: str, one: int, other: int) -> list[tuple[str, str]]:
+        """Return the first components of two fields, for each segment with a name."""
+        return [(self._value(each, one), self._value(each, other)) for each in self._named(name)]
+
+    def _value(self, segment: hl7.Segment, number: int) -> str:
+        return next((parts[0] for parts in self._field(segment, number)), "")
+
+    def _field(self, segment: hl7.Segment, number: int) -> Iterator[list[str]]:
+        """Yield each repetition of a field as its components: at least six, and the missing ones empty."""
+        for repetition in segment[number] if number < len(segment) else ():
+            parts = [repetition] if isinstance(repetition, str) else [str(each) for each in repetition]
+            if any(parts):
+                yield [*(self._escape.sub(self._unescaped, each).strip() for each in parts), *[""] * (6 - len(parts))]
+
+    def _unescaped(self, found: re.Match[str]) -> str:
+        # The library's own function logs the field if it does not know an escape, and repeats ``\.sp`` without a limit.
+        if found[1].startswith("X"):
+            with suppress(ValueError):
+                return bytes.fromhex(found[1][1:]).decode("latin-1")
+        return self._escaped.get(found[1], "\n")
+
+
+def _decoded(parts: list[str]) -> bytes:
+    """Return the data of an ED field. Senders differ in where they put the encoding and the data."""
+    data, said = parts[4] or max(parts, key=len), {each.upper() for each in parts if len(each) < 4}
+    if "HEX" in said:
+        with suppress(ValueError):
+            return bytes.fromhex(data)
+    return data.encode(errors="replace") if "A" in said else from_base64(data)
+
+
+def _coding(code: str, display: str, system: str) -> Json:
+    return {"system": _SYSTEMS.get(system, system), "code": code, "display": display}

@@ -1,0 +1,110 @@
+"""Extracts the text of one file: PDF, Word, RTF, HTML, or plain text in any usual encoding."""
+
+import html
+import json
+import re
+import subprocess
+import sys
+from binascii import a2b_base64
+from typing import NamedTuple
+
+TEXT_BYTES_MAX = 32 << 20
+"""No more of one file's text is looked at."""
+PDF_SECONDS_MAX = 60
+
+PDF, ZIP, OLD_WORD, _RTF = b"%PDF-", b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"{\\rtf"
+# No text has these; HL7 version 2 may be framed by 0B and 1C.
+_CONTROLS = re.compile(rb"[\x00-\x08\x0e-\x1a\x1d-\x1f\x7f]")
+# UTF-16 and UTF-32, with a byte order mark or without.
+_WIDE = re.compile(rb"\xff\xfe|\xfe\xff|\0\0\xfe\xff|\0?(?:[\t-~]\0){8}|\0{0,3}(?:[\t-~]\0\0\0){8}")
+_NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=_\s-]")
+_AFTER_PADDING = re.compile(r"=[=\s]*")
+_URL_SAFE = str.maketrans("-_", "+/")
+_RTF_CHARACTER = re.compile(rb"\\'([0-9a-fA-F]{2})")
+_RTF_WORD = re.compile(rb"\\[a-z]+-?[0-9]* ?|[{}\r\n]")
+_RUNS = re.compile(rb"[\x20-\x7e\xa0-\xff]{4,}|(?:[\x20-\x7e\xa0-\xff]\x00){4,}")
+# Markup that may stand within a word: of HTML, and of Word, which begins a new run wherever somebody has typed.
+_TAGS = re.compile(
+    r"</?(?:b|i|u|em|strong|span|font|w:(?!(?:p|br|cr|tab|tc|tr)\b)[a-z]+)(?: [^<>]*)?/?>", re.IGNORECASE
+)
+
+
+def is_text(beginning: bytes) -> bool:
+    """Say whether a file begins with characters, in any usual encoding."""
+    return bool(_WIDE.match(beginning)) or not _CONTROLS.search(beginning)
+
+
+def is_plain(content: bytes) -> bool:
+    """Say whether a file is plain text, which includes XML, JSON and HL7 version 2."""
+    return is_text(content[:64]) and not content[:64].lstrip().startswith((PDF, ZIP, OLD_WORD, _RTF))
+
+
+class Text(NamedTuple):
+    """The text of a file, and whether that is all that it says: of a picture or a scan nothing is known."""
+
+    words: str
+    is_whole: bool
+
+
+NOTHING = Text("", is_whole=False)
+
+
+def text_in(content: bytes) -> Text:
+    """Return the text of a file."""
+    if PDF in content[:1024]:
+        return _text_of_pdf(content)
+    beginning, is_whole = content[:TEXT_BYTES_MAX], len(content) <= TEXT_BYTES_MAX
+    if content.startswith(OLD_WORD):
+        runs = _RUNS.findall(beginning)
+        words = "\n".join(run.decode("utf-16-le" if run[1:2] == b"\0" else "cp1252", "replace") for run in runs)
+        return Text(words, is_whole)
+    if content.startswith(_RTF):
+        characters = _RTF_CHARACTER.sub(lambda found: bytes.fromhex(found[1].decode()), beginning)
+        return Text(_RTF_WORD.sub(b"", characters).decode("cp1252", "replace"), is_whole)
+    if not is_text(content[:64]):
+        return NOTHING
+    return Text(join_words(decode_text(beginning)), is_whole and is_text(content[:4096]))
+
+
+def decode_text(content: bytes) -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, and otherwise Windows-1252, which includes Latin-1."""
+    if _WIDE.match(content):
+        return content.decode(json.detect_encoding(content), "replace")
+    try:
+        return content.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        return content.removeprefix(b"\xef\xbb\xbf").decode("cp1252", "replace")
+
+
+def from_base64(text: str) -> bytes:
+    """Decode base64 as senders write it: in lines or in padded pieces, without padding, or in the form for URLs.
+
+    A text that is not base64 is returned as it is, because some senders do not encode it.
+    """
+    if text.startswith("data:"):
+        text = text.partition(",")[2]
+    if _NOT_BASE64.search(text) or (text.strip().count(" ") * 20 > len(text) and "\n" not in text):
+        return text.encode(errors="replace")
+    pieces = ("".join(each.split()) for each in _AFTER_PADDING.split(text.translate(_URL_SAFE)))
+    # One letter more than a multiple of four holds no byte.
+    return b"".join(a2b_base64((each[:-1] if len(each) % 4 == 1 else each) + "==") for each in pieces)
+
+
+def join_words(text: str) -> str:
+    """Take out the markup that can stand within a word; other tags stay, and part words as they should."""
+    return html.unescape(_TAGS.sub("", text)) if "<" in text else text
+
+
+def _text_of_pdf(content: bytes) -> Text:
+    """Have another process read a PDF.
+
+    Attack: a PDF that takes a reader hours, or all memory. So the process may take neither.
+    """
+    command = [sys.executable, "-P", "-m", "node.formats.pdf_text"]
+    try:
+        done = subprocess.run(command, input=content, capture_output=True, check=False, timeout=PDF_SECONDS_MAX)
+        output, is_whole = done.stdout, done.returncode == 0
+    except subprocess.TimeoutExpired as late:
+        output, is_whole = late.stdout or b"", False
+    words = output.decode(errors="replace")
+    return Text(words, is_whole and bool(words.strip()))

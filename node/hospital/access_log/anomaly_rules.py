@@ -1,0 +1,307 @@
+"""The privacy officer's messages, and the rules that make an access unusual. All functions are pure."""
+
+import re
+import unicodedata
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from functools import lru_cache
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from caretrace.operations.officer import Ms, Text
+from node.formats.fhir.patient_matching import Demographics, plain_words
+
+# --- Paths and messages that the command line and the node share ------------------------------------------------------
+
+
+OFFICER = "/v1/officer"
+NOTICE_MS = 72 * 3_600_000
+"""The time for the notice of a breach to the authority, after GDPR Article 33."""
+
+
+class Account(msgspec.Struct, frozen=True):
+    """A person or a program in one source. In the source ``caretrace``, the id is a DID."""
+
+    id: str
+    source: str
+    name: str = ""
+    role: str = ""
+
+    @property
+    def key(self) -> str:
+        """The text that names this account in requests. Two sources may use one id for different people."""
+        return f"{self.id}@{self.source}"
+
+
+class Employee(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A member of staff. ``id`` is that in the log, and ``patient`` their own number as a patient."""
+
+    id: Text
+    person: Demographics
+    departments: tuple[Text, ...] = ()
+    patient: Text = ""
+
+
+class ListedPatient(msgspec.Struct, frozen=True, array_like=True):
+    """A row of the hospital's table of patients."""
+
+    number: Text
+    person: Demographics
+
+
+class Encounter(msgspec.Struct, frozen=True, array_like=True):
+    """A time in which a department or one member of staff treats a patient. ``end_ms`` is None while it lasts."""
+
+    patient: Text
+    start_ms: Ms
+    end_ms: Ms | None
+    department: Text
+    who: Text
+
+
+class Tables(msgspec.Struct, forbid_unknown_fields=True):
+    """Rows of the hospital's tables. ``replace`` names a table whose earlier rows are removed first."""
+
+    staff: list[Employee] = []
+    patients: list[ListedPatient] = []
+    encounters: list[Encounter] = []
+    replace: Literal["", "staff", "encounters"] = ""
+
+
+class Scope(msgspec.Struct, frozen=True):
+    """Which lines a list of unusual accesses covers: those of a period, or all that came after a seal.
+
+    Attributes:
+        seal: the newest seal when the list was made; None if there is none.
+        is_pending: the list begins where the last review of such a list ended.
+    """
+
+    from_ms: int = 0
+    until_ms: int | None = None
+    after_seal: int | None = None
+    seal: int | None = None
+    is_pending: bool = False
+
+
+# --- Unusual accesses: who looked is compared with the patient --------------------------------------------------------
+
+
+DAY_MS = 86_400_000
+BEFORE_MS, AFTER_MS = 7 * DAY_MS, 30 * DAY_MS
+"""A treatment also explains looks that prepare it, and those for the letter and the bill."""
+POINTS = {"oneself": 8, "address": 6, "surname": 3, "street": 3, "colleague": 3, "no-treatment": 1}
+
+_ABBREVIATIONS = (
+    (re.compile(r"(?:strasse|str|\bstreet|\bst)\b"), "str"),
+    (re.compile(r"(?:platz|\bplace|pl)\b"), "pl"),
+    (re.compile(r"\broad\b"), "rd"),
+    (re.compile(r"\bav(?:enue)?\b"), "ave"),
+    (re.compile(r"\blane\b"), "ln"),
+    (re.compile(r"\bdrive\b"), "dr"),
+    (re.compile(r"\bboulevard\b"), "blvd"),
+    (re.compile(r"\bcourt\b"), "ct"),
+    (re.compile(r"\bsquare\b"), "sq"),
+    (re.compile(r"\b(?=(?:north|south|east|west)\b)(.)\w+"), r"\1"),
+    # Umlauts come last, or "avenue" would lose its end.
+    (re.compile(r"([aou])e"), r"\1"),
+)
+_FLAT = re.compile(r"(?:\b(?:apt|apartment|flat|unit|suite|whg|wohnung)\b\.?|#) ?\w+|\bc/o [^,]*")
+_HOUSE = re.compile(r"([0-9]+)(?![0-9]|nd\b|rd\b|th\b|str\b) ?([a-z]\b)?")
+_CODE_AND_TOWN = re.compile(r" (?=[0-9]{4,5} +[^\W\d])")
+_POSTAL_CODE = re.compile(r"[0-9]{4,5}")
+_TITLES = re.compile(r"\b(?:md|rn|phd)\b", re.IGNORECASE)
+
+
+class Place(NamedTuple):
+    """An address in a form that is equal for "Hauptstraße 5 a" and "HAUPTSTR. 5A"."""
+
+    street: str
+    house: str
+    postal_code: str
+    town: frozenset[str]
+
+    def is_in_street_of(self, other: "Place") -> bool:
+        """Tell whether both are in one street. If one does not state the town, it may be the same."""
+        if self.street != other.street:
+            return False
+        if self.postal_code and other.postal_code:
+            return self.postal_code == other.postal_code
+        return not (self.town and other.town) or self.town <= other.town or other.town <= self.town
+
+
+class Traits(NamedTuple):
+    """What is compared of a person. Unknown parts are empty."""
+
+    family: frozenset[str] = frozenset()
+    given: frozenset[str] = frozenset()
+    birth_date: str = ""
+    place: Place | None = None
+
+    def is_same_person(self, other: "Traits") -> bool:
+        """Tell whether both have one birth date, and share a given name and a family name."""
+        return bool(
+            self.birth_date
+            and self.birth_date == other.birth_date
+            and self.given & other.given
+            and self.family & other.family
+        )
+
+
+class Staffer(NamedTuple):
+    """Somebody who has looked. ``is_listed`` is false if only the log knows them."""
+
+    id: str
+    traits: Traits
+    departments: frozenset[str] = frozenset()
+    patient: str = ""
+    is_listed: bool = False
+
+
+class Treatment(NamedTuple):
+    """An encounter of one patient. ``department`` and ``who`` are in their plain form."""
+
+    start_ms: int
+    end_ms: int | None
+    department: str
+    who: str
+
+
+def plain_id(text: str) -> str:
+    """Return a user's id without a domain or a resource type before it, letter case, or leading zeros."""
+    return re.split(r"[\\/]", text)[-1].casefold().strip().lstrip("0") or text
+
+
+def plain_department(text: str) -> str:
+    """Return the name of a department without letter case, spaces and punctuation."""
+    return re.sub(r"[\W_]+", "", text.casefold())
+
+
+def place_of(address: str) -> Place | None:
+    """Read an address; None if it has no street."""
+    text = address.casefold()
+    if not text.isascii():
+        text = "".join(each for each in unicodedata.normalize("NFKD", text) if not unicodedata.combining(each))
+    text = _FLAT.sub(" ", text).strip(" ,")
+    for pattern, short in _ABBREVIATIONS:
+        text = pattern.sub(short, text)
+    first, _, rest = (text if "," in text else _CODE_AND_TOWN.sub(",", text, count=1)).partition(",")
+    if first.strip().isdigit():  # "12, rue Victor Hugo"
+        street, _, rest = rest.partition(",")
+        first += f" {street}"
+    house, code = _HOUSE.search(first), _POSTAL_CODE.search(rest)
+    street = re.sub(r"[\W_]+", "", _HOUSE.sub("", first))
+    # The hospital may know only the town.
+    if (
+        not street
+        or not (house or rest)
+        or (not rest and _POSTAL_CODE.fullmatch(first.split()[0]) and "str" not in street)
+    ):
+        return None
+    town = frozenset(re.findall(r"[^\W\d_]{3,}", rest))
+    return Place(street, "".join(house.groups("")) if house else "", code[0] if code else "", town)
+
+
+@lru_cache(maxsize=4096)
+def _name_words(given: str, family: str, former: tuple[str, ...]) -> tuple[frozenset[str], frozenset[str]]:
+    return frozenset(Demographics(given, family, former=former).family_words), frozenset(plain_words(given))
+
+
+def traits_in(person: Demographics) -> Traits:
+    """Return what is compared of a person."""
+    return Traits(*_name_words(person.given, person.family, person.former), person.birth_date, place_of(person.address))
+
+
+def split_name(name: str) -> Demographics:
+    """Read "OSEI, Ben", "Osei^Ben" and "Dr Ben Osei, MD"."""
+    parts = [part.strip() for part in re.split(r"[,^]", _TITLES.sub("", name)) if part.strip()] or [""]
+    if len(parts) > 1:
+        return Demographics(parts[1], parts[0])
+    given, _, family = parts[0].rpartition(" ")
+    return Demographics(given, family)
+
+
+class Directory:
+    """The hospital's staff, by their ids and as possible patients."""
+
+    def __init__(self, employees: Iterable[Employee]) -> None:
+        """Use the rows of the staff table."""
+        self._by_id: dict[str, Staffer] = {}
+        self._by_birth = defaultdict[str, list[Staffer]](list)
+        self._titles: dict[str, str] = {}
+        for each in employees:
+            departments = frozenset(map(plain_department, each.departments))
+            staffer = Staffer(plain_id(each.id), traits_in(each.person), departments, each.patient, is_listed=True)
+            self._by_id[staffer.id] = staffer
+            self._by_birth[each.person.birth_date].append(staffer)
+            self._titles |= {plain_department(title): title for title in each.departments}
+        self._patients = {each.patient: each for each in self._by_id.values()}
+        self._by_account: dict[Account, Staffer] = {}
+        self.is_empty = not self._by_id
+
+    def staffer(self, account: Account) -> Staffer:
+        """Return who has an account. Without a row in the table, the name in the log is compared."""
+        if (found := self._by_account.get(account)) is None:
+            who, logged = plain_id(account.id), traits_in(split_name(account.name))
+            found = self._by_id.get(who) or self._by_id.get(who.partition("@")[0]) or Staffer(who, logged)
+            if not found.traits.family:
+                found = found._replace(traits=found.traits._replace(family=logged.family, given=logged.given))
+            self._by_account[account] = found
+        return found
+
+    def employee(self, patient: Traits, numbers: Collection[str]) -> Staffer | None:
+        """Return the member of staff who a patient is, if any."""
+        same_day = self._by_birth.get(patient.birth_date, ()) if patient.birth_date else ()
+        by_number = (self._patients[each] for each in numbers if each in self._patients)
+        return next(by_number, None) or next((each for each in same_day if patient.is_same_person(each.traits)), None)
+
+    def title(self, department: str) -> str:
+        """Return a department as the table of staff writes it, given its plain form."""
+        return self._titles.get(department, department)
+
+    def group(self, account: Account) -> str:
+        """Return the name of an account's peers: its departments, or else its role or its source."""
+        departments = sorted(self.staffer(account).departments)
+        return ", ".join(map(self.title, departments)) or account.role or account.source
+
+
+def is_in_care(time_ms: int, treatments: Iterable[Treatment]) -> bool:
+    """Tell whether anybody treated the patient around a time."""
+    return any(
+        start_ms - BEFORE_MS <= time_ms and (end_ms is None or time_ms <= end_ms + AFTER_MS)
+        for start_ms, end_ms, _, _ in treatments
+    )
+
+
+def is_explained(staffer: Staffer, first_ms: int, treatments: Iterable[Treatment]) -> bool:
+    """Tell whether somebody, or one of their departments, treated the patient around a time."""
+    return is_in_care(first_ms, treatments_by(staffer, treatments))
+
+
+def treatments_by(staffer: Staffer, treatments: Iterable[Treatment]) -> list[Treatment]:
+    """Return the treatments by somebody, or by one of their departments."""
+    return [each for each in treatments if each.department in staffer.departments or each.who == staffer.id]
+
+
+def reasons_of(staffer: Staffer, patient: Traits, numbers: Collection[str], *, is_employed: bool) -> list[str]:
+    """Return what somebody has in common with a patient, as keys of ``POINTS``."""
+    own, reasons = staffer.traits, []
+    if staffer.patient in numbers or own.is_same_person(patient):
+        return ["oneself"]
+    if own.place and patient.place and own.place.is_in_street_of(patient.place):
+        reasons.append("address" if own.place.house and own.place.house == patient.place.house else "street")
+    if own.family & patient.family:
+        reasons.append("surname")
+    return [*reasons, "colleague"] if is_employed else reasons
+
+
+def gaps_of(staffer: Staffer, patient: Traits) -> list[str]:
+    """Return which data is missing to compare somebody with a patient."""
+    gaps = ["patient-unknown"] if not patient.family else ["patient-address"] if not patient.place else []
+    if not staffer.is_listed:
+        return [*gaps, "staff-unknown"]
+    if not staffer.traits.place:
+        gaps.append("staff-address")
+    if not (staffer.patient or (staffer.traits.birth_date and (patient.birth_date or not patient.family))):
+        gaps.append("birth-date")
+    return gaps

@@ -1,0 +1,74 @@
+"""Keeps the newest lists of cases in memory, so that a verdict need not wait until the log is read again."""
+
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from threading import Lock
+
+from node.hospital.access_log.anomaly_rules import Scope
+from node.hospital.access_log.cases import Service
+from node.hospital.access_log.officer import Inquiry, OpenCase, Tally
+
+FRESH_MS = 10 * 60_000
+"""The looks of offices change no counter, because each list adds some. They appear in a list after this time."""
+_LISTS_KEPT = 4
+
+
+@dataclass(frozen=True, kw_only=True)
+class CaseList:
+    """The cases of a scope at a time. ``additions`` and ``removals`` are the counts of changes before."""
+
+    question: Hashable
+    scope: Scope
+    time_ms: int
+    cases: list[OpenCase]
+    services: list[Service]
+    tally: Tally
+    additions: int
+    removals: int
+
+
+class CaseLists:
+    """The lists of one member. None is used again after a patient was forgotten, or a line was marked or deleted."""
+
+    def __init__(self, inquiry: Inquiry, wall_ms: Callable[[], int]) -> None:
+        """Get new lists from ``inquiry``."""
+        self._inquiry = inquiry
+        self._wall_ms = wall_ms
+        self._kept = list[CaseList]()
+        self._lock = Lock()
+
+    def current(self, question: Hashable, scope: Scope) -> CaseList:
+        """Return the list for a question. It may be a recent one with its own scope, if nothing has arrived since."""
+
+        def fits(each: CaseList) -> bool:
+            is_recent = 0 <= self._wall_ms() - each.time_ms < FRESH_MS
+            return each.question == question and is_recent and each.additions == self._inquiry.additions
+
+        return self._find(fits) or self._make(question, scope)
+
+    def seen(self, scope: Scope) -> CaseList:
+        """Return the list of a scope that an officer has seen. It may lack the lines that have arrived since."""
+        return self._find(lambda each: each.scope == scope) or self._make(None, scope)
+
+    def _find(self, fits: Callable[[CaseList], bool]) -> CaseList | None:
+        with self._lock:
+            self._kept = [each for each in self._kept if each.removals == self._inquiry.removals]
+            return next(filter(fits, self._kept), None)
+
+    def _make(self, question: Hashable, scope: Scope) -> CaseList:
+        inquiry, tally = self._inquiry, Tally()
+        time_ms, additions, removals = self._wall_ms(), inquiry.additions, inquiry.removals
+        cases, services = inquiry.cases(scope, tally)
+        made = CaseList(
+            question=question,
+            scope=scope,
+            time_ms=time_ms,
+            cases=cases,
+            services=services,
+            tally=tally,
+            additions=additions,
+            removals=removals,
+        )
+        with self._lock:
+            self._kept = [made, *self._kept][:_LISTS_KEPT]
+        return made

@@ -1,0 +1,302 @@
+"""Groups the looks of a period into a few cases for the privacy officer. All functions are pure.
+
+Nothing is unusual by itself. A look is compared with those of the person's peers, and a shared name or street with how
+many patients have it. A case needs looks that chance and the department's habits do not explain.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import date
+from enum import IntEnum
+from math import log10, sqrt
+from statistics import median_low
+from typing import Literal, NamedTuple
+
+from node.hospital.access_log.anomaly_rules import Staffer, Traits
+
+BY_CHANCE_MAX = 25
+"""A look is listed if, at its rarity, at most this many of a day's looks would be like it by chance."""
+PEERS_MIN = 5
+"""Fewer active people than this are compared with a wider circle."""
+SERVICE_PEOPLE_MIN, SERVICE_PATIENTS_MIN = 3, 10
+_SPREADS = 6
+_SPREAD_MIN = 0.7
+_CLEAR = 1.5
+"""The weight of the first case that has about 1.5 times the highest ordinary number."""
+_NIGHT_SHIFT_SHARE = 0.1
+"""A department with this share of its looks at night has a night shift."""
+_RARE_SHARE = 0.01
+_ALWAYS = {"oneself": 4.0, "address": 2.0, "team": 1.0}
+"""These reasons make a case however common they are, and add this much to its weight."""
+
+Kind = Literal["employee", "colleague", "many-people", "many-patients"]
+_Job = tuple[str, str]
+"""A group and a role."""
+
+
+class Tie(IntEnum):
+    """What connects somebody's work with a patient at the time of a look."""
+
+    UNKNOWN = 0
+    TREATS = 1
+    TREATS_AT_ANOTHER_TIME = 2
+    OTHER_DEPARTMENT = 3
+    NO_STAY = 4
+
+
+@dataclass(slots=True, kw_only=True)
+class Contact:
+    """What is compared of one look.
+
+    Attributes:
+        group: the person's peers: their departments, or else their role or source.
+        role: the role that the log states, if any.
+        patient, traits: the patient's id, and what is known of them.
+        kinship: what both have in common, as keys of ``POINTS``; also ``team`` for a colleague of the own department.
+        accesses: how many lines the look has.
+        is_unlisted: the table of staff should have this person, and does not.
+    """
+
+    staffer: Staffer
+    group: str
+    role: str
+    patient: str
+    traits: Traits
+    tie: Tie
+    kinship: tuple[str, ...]
+    day: date
+    is_night: bool
+    accesses: int
+    is_unlisted: bool
+
+
+class Case(NamedTuple):
+    """Looks that belong together. ``looks`` has their reasons by their place among the contacts.
+
+    A case about a number has as ``size`` that of its people or patients, and the median of the others as ``usual``.
+    """
+
+    kind: Kind
+    weight: float
+    looks: Mapping[int, tuple[str, ...]]
+    size: int = 0
+    usual: int = 0
+
+
+class Service(NamedTuple):
+    """A department that mostly looks at patients of other departments, and how many of its looks that explains."""
+
+    group: str
+    people: int
+    looks: int
+
+
+class Caseload(NamedTuple):
+    """The cases, the weightiest first, and the service departments."""
+
+    cases: list[Case]
+    services: list[Service]
+
+
+class _Norm(NamedTuple):
+    usual: int
+    most: float
+
+
+def find_cases(contacts: Sequence[Contact]) -> Caseload:
+    """Return the cases among all looks of a period. A look is in one case at most."""
+    usual_ties = _usual_ties(contacts)
+    strangers = {at for at, each in enumerate(contacts) if each.tie > usual_ties[each.group]}
+    untreated = {at for at, each in enumerate(contacts) if each.tie != Tie.TREATS}
+    hunts = _outliers(contacts, "many-patients", [(strangers, {}), (range(len(contacts)), {})], frozenset())
+    # Somebody who barely stands out may do so because of one famous patient, so their looks still count there.
+    clear, slight = ([each for each in hunts if (each.weight >= _CLEAR) == is_clear] for is_clear in (True, False))
+    crowds = _outliers(contacts, "many-people", [(strangers, {}), (untreated, _need_of_care(contacts))], _places(clear))
+    # Their looks must not count as habits, or a busy snooper would excuse the whole ward.
+    in_numbers = _places([*hunts, *crowds])
+    chances = _Chances(contacts, strangers, in_numbers)
+    grouped = defaultdict[tuple[Kind, str], dict[int, tuple[float, tuple[str, ...]]]](dict)
+    for at, each in enumerate(contacts):
+        is_odd = each.kinship or each.is_unlisted or at in strangers
+        if is_odd and (rated := chances.rate(each, is_stranger=at in strangers)):
+            is_kin = not {"oneself", "address", "street", "surname"}.isdisjoint(rated[1])
+            if is_kin or at not in in_numbers:
+                is_colleague = not is_kin and not {"team", "colleague"}.isdisjoint(rated[1])
+                grouped[("colleague", each.patient) if is_colleague else ("employee", each.staffer.id)][at] = rated
+    cases = [
+        Case(kind, _weight(looks.values()), {at: why for at, (_, why) in looks.items()})
+        for (kind, _), looks in grouped.items()
+    ]
+    taken = {*_places(cases)}
+    for case in (*clear, *crowds, *slight):
+        left = {at: ("no-treatment",) * (at in strangers) for at in case.looks if at not in taken}
+        cases += [case._replace(looks=left)] if left else []
+        taken.update(left)
+    cases.sort(key=lambda each: (-each.weight, min(each.looks)))
+    return Caseload(cases, [*_services(contacts, usual_ties, strangers)])
+
+
+def _weight(looks: Collection[tuple[float, tuple[str, ...]]]) -> float:
+    """Return the weight of some rated looks. Those without a task add up; a treatment needs several looks anyway."""
+    without_task = sum(not {"no-treatment", "unlisted"}.isdisjoint(why) for _, why in looks)
+    return max(weight for weight, _ in looks) + log10(max(1, without_task))
+
+
+def _need_of_care(contacts: Sequence[Contact]) -> dict[str, float]:
+    """Return how many times more people treat a patient than usual. Such a patient also needs more of the services."""
+    carers = Counter(patient for patient, _ in {(c.patient, c.staffer.id) for c in contacts if c.tie == Tie.TREATS})
+    usual = median_low(carers.values() or [1])
+    return {patient: count / usual for patient, count in carers.items() if count > usual}
+
+
+def _places(cases: Iterable[Case]) -> frozenset[int]:
+    return frozenset(at for case in cases for at in case.looks)
+
+
+def _usual_ties(contacts: Sequence[Contact]) -> dict[str, Tie]:
+    """Return each group's usual tie. Each person has one vote, so that nobody can make their own looks usual."""
+    ties, patients = defaultdict[str, dict[str, list[Tie]]](dict), defaultdict[str, set[str]](set)
+    for each in contacts:
+        ties[each.group].setdefault(each.staffer.id, []).append(each.tie)
+        patients[each.group].add(each.patient)
+    usual = dict.fromkeys(ties, Tie.TREATS)
+    for group, people in ties.items():
+        if len(people) >= SERVICE_PEOPLE_MIN and len(patients[group]) >= SERVICE_PATIENTS_MIN:
+            # Somebody with a single look has no habit yet.
+            habits = [median_low(own) for own in people.values() if len(own) > 1]
+            usual[group] = max(Tie.TREATS, median_low(habits)) if len(habits) >= SERVICE_PEOPLE_MIN else Tie.TREATS
+    return usual
+
+
+def _services(contacts: Sequence[Contact], usual: Mapping[str, Tie], strangers: Collection[int]) -> Iterator[Service]:
+    looks = defaultdict[str, list[str]](list)
+    for at, each in enumerate(contacts):
+        if usual[each.group] > Tie.TREATS < each.tie and at not in strangers:
+            looks[each.group].append(each.staffer.id)
+    return (Service(group, len({*people}), len(people)) for group, people in sorted(looks.items()))
+
+
+def _norm(counts: Iterable[int]) -> _Norm:
+    """Return the usual count, and the highest that is still ordinary. A few outliers do not move either."""
+    ordered = sorted(counts)
+    middle, upper = (ordered[(len(ordered) - 1) * quarters // 4] for quarters in (2, 3))
+    # Counts of independent events scatter by their square root, even if these few happen to agree.
+    return _Norm(middle, upper + _SPREADS * max(upper - middle, sqrt(middle), _SPREAD_MIN))
+
+
+def _norms(counts: Sequence[tuple[_Job, int]]) -> dict[_Job, _Norm]:
+    """Return the norm of each job: a ward's physicians have more patients than its nurses.
+
+    A job with few people gets the higher norm of its group and of its role, or else that of everybody.
+    """
+    peers = defaultdict[tuple[str | None, str | None], list[int]](list)
+    for (group, role), count in counts:
+        for each in {(group, role), (group, None), (None, role or None), (None, None)}:
+            peers[each].append(count)
+    known = {each: _norm(own) for each, own in peers.items() if len(own) >= PEERS_MIN or each == (None, None)}
+
+    def norm_of(group: str, role: str) -> _Norm:
+        wider = [known[each] for each in ((group, None), (None, role)) if each in known]
+        return known.get((group, role)) or max(wider, key=lambda each: each.most, default=known[None, None])
+
+    return {job: norm_of(*job) for job in {job for job, _ in counts}}
+
+
+def _outliers(
+    contacts: Sequence[Contact],
+    kind: Kind,
+    choices: Sequence[tuple[Collection[int], Mapping[str, float]]],
+    without: Collection[int],
+) -> list[Case]:
+    """Return the people with far more patients than their peers, or the patients with far more people than others.
+
+    Each choice of looks is counted by itself, with factors for those who may have more. The first that stands out makes
+    the case.
+    """
+    by_person, cases = kind == "many-patients", dict[str, Case]()
+    jobs = {c.staffer.id: (c.group, c.role) for c in contacts} if by_person else {c.patient: ("", "") for c in contacts}
+    for places, factors in choices if jobs else ():
+        looks, others = defaultdict[str, list[int]](list), defaultdict[str, set[str]](set)
+        for at in (each for each in places if each not in without):
+            person, patient = contacts[at].staffer.id, contacts[at].patient
+            looks[person if by_person else patient].append(at)
+            others[person if by_person else patient].add(patient if by_person else person)
+        norms = _norms([(job, len(others.get(key, ()))) for key, job in jobs.items()])
+        excess = {key: len(seen) / (norms[jobs[key]].most * factors.get(key, 1)) for key, seen in others.items()}
+        above = sorted((key for key in excess if excess[key] > 1 and key not in cases), key=lambda key: -excess[key])
+        for rank, key in enumerate(above, 1):
+            # If many stand out by little, that is a habit which the tables do not show.
+            if (weight := 1 + 3 * log10(excess[key]) - log10(rank)) >= 0:
+                cases[key] = Case(kind, weight, dict.fromkeys(looks[key], ()), len(others[key]), norms[jobs[key]].usual)
+    return [*cases.values()]
+
+
+class _Chances:
+    """How likely it is that an innocent look has some reasons."""
+
+    def __init__(self, contacts: Sequence[Contact], strangers: Collection[int], without: Collection[int]) -> None:
+        patients = {each.patient: each.traits for each in contacts}
+        self._patients = len(patients)
+        self._with_trait = Counter(trait for each in patients.values() for trait in _traits(each))
+        self._employees = len({each.patient for each in contacts if "colleague" in each.kinship})
+        self._looks_a_day = max(Counter(each.day for each in contacts).values(), default=0)
+        self._habits = Counter[tuple[str, str]]()
+        self._unlisted = Counter(each.staffer.id for each in contacts if each.is_unlisted)
+        self._unlisted_looks, self._looks = self._unlisted.total(), len(contacts)
+        kinds = Counter(
+            (each.group, each.staffer.id, each.tie if at in strangers else None, each.is_night, _length(each))
+            for at, each in enumerate(contacts)
+            if at not in without
+        )
+        for (group, person, tie, is_night, length), count in kinds.items():
+            habits = ["any", *["night"] * is_night, *(each.name for each in Tie if tie and each <= tie)]
+            for habit in (*habits, *(f"length {each}" for each in range(length + 1))):
+                self._habits[f"group {group}", habit] += count
+                self._habits[f"person {person}", habit] += count
+
+    def rate(self, contact: Contact, *, is_stranger: bool) -> tuple[float, tuple[str, ...]] | None:
+        """Return the weight of a look and its reasons; None if chance explains it."""
+        long = self._of_peers(contact, f"length {_length(contact)}") if contact.tie > Tie.TREATS else 1
+        # Somebody must work for a colleague. That is only odd in the own department, without a task, or at length.
+        chances = {each: self._of_kinship(contact, each) for each in contact.kinship}
+        if "team" in chances or not (is_stranger or contact.tie == Tie.UNKNOWN or long < _RARE_SHARE):
+            chances.pop("colleague", None)
+        if is_stranger:
+            chances["no-treatment"] = self._of_peers(contact, contact.tie.name)
+            if contact.is_night and (night := self._of_peers(contact, "night")) < _NIGHT_SHIFT_SHARE:
+                chances["night"] = night
+        if long < _RARE_SHARE:
+            chances["long"] = long
+        if contact.is_unlisted:
+            own = self._unlisted[contact.staffer.id]
+            if (unlisted := (self._unlisted_looks - own + 1) / (self._looks - own + 2)) < _RARE_SHARE:
+                chances["unlisted"] = unlisted
+        weight = log10(BY_CHANCE_MAX / self._looks_a_day) - sum(map(log10, chances.values()))
+        if bonus := max((_ALWAYS.get(each, 0) for each in chances), default=0):
+            return max(weight, 0) + bonus, tuple(chances)
+        return (weight, tuple(chances)) if chances and weight >= 0 else None
+
+    def _of_peers(self, contact: Contact, habit: str) -> float:
+        """Return the share of the peers' looks that have a habit. Without any, it is a half."""
+        group, person, habits = f"group {contact.group}", f"person {contact.staffer.id}", self._habits
+        alike, every = (max(0, habits[group, each] - habits[person, each]) for each in (habit, "any"))
+        return (alike + 1) / (every + 2)
+
+    def _of_kinship(self, contact: Contact, reason: str) -> float:
+        """Return the share of the patients who have this in common with the person."""
+        if reason in ("colleague", "team"):
+            return max(1, self._employees) / self._patients
+        shared = {*_traits(contact.traits)} & {*_traits(contact.staffer.traits)}
+        return min((self._with_trait[each] for each in shared if each[0] == reason), default=1) / self._patients
+
+
+def _length(contact: Contact) -> int:
+    """Return a class for the number of a look's lines. Each class has twice as many as the one before."""
+    return contact.accesses.bit_length()
+
+
+def _traits(person: Traits) -> Iterator[tuple[str, Hashable]]:
+    yield from (("surname", word) for word in person.family)
+    if place := person.place:
+        yield from (("street", place.street), ("address", (place.street, place.house)))

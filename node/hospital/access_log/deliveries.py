@@ -1,0 +1,163 @@
+"""Knows which files and days the sources have delivered, and marks lines as mistaken. All methods block on the disk.
+
+A sealed line cannot change. So a mark is a new line of the same patient and time, which the next seal covers.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from datetime import date
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from caretrace.answers.access_log import SourceDays
+from node.hospital.access_log.days import Zone, day_of, missing_days
+from node.hospital.access_log.entries import MARK, OFFICES_SOURCE, Access, Line, Mask, is_of_source, line_id
+from node.hospital.access_log.store import OfficerStore
+
+GAPS_SHOWN = 100
+_MARKED_AT_ONCE = 2000
+_UNMARKED = """
+SELECT patient, place, time_ms, id, name, act, what, purpose, outcome, source
+    FROM lines CROSS JOIN staff ON number = who WHERE {} = ? AND (patient, time_ms, place) > (?, ?, ?)
+    AND (patient, time_ms, place) NOT IN (SELECT patient, time_ms, place FROM mistakes)
+    ORDER BY patient, time_ms, place LIMIT ?
+"""
+
+
+@dataclass(frozen=True, kw_only=True)
+class StoredDelivery:
+    """A file that was imported. ``lines`` were new then, and ``period`` has its first and its last time."""
+
+    number: int
+    source: str
+    name: str
+    time_ms: int
+    lines: int
+    is_mistaken: bool
+    period: tuple[int, int] | None
+
+
+class Mistake(NamedTuple):
+    """Who marks lines, why, and when. ``is_own`` tells whether a line is a look of that officer."""
+
+    who: str
+    name: str
+    reason: str
+    now_ms: int
+    day: date
+    is_own: Callable[[Line], bool]
+
+
+class MarkCount(NamedTuple):
+    """How many lines were ``marked``, and how many were not because they are the officer's ``own``."""
+
+    marked: int = 0
+    own: int = 0
+
+
+class DeliveryStore(OfficerStore):
+    """The deliveries of one log. All methods raise ``LogError`` if the files cannot be used."""
+
+    def deliveries(self) -> list[StoredDelivery]:
+        """Return the imported files, the newest first."""
+        times = defaultdict[int, list[int]](list)
+        for _, delivery, *period in self._days():
+            times[delivery] += period
+        with self._using():
+            rows = self._files.people.execute("SELECT * FROM deliveries ORDER BY time_ms DESC, rowid").fetchall()
+            show = self._files.cipher.show
+            return [
+                StoredDelivery(
+                    number=n,
+                    source=source,
+                    name=show(name),
+                    time_ms=time_ms,
+                    lines=lines,
+                    is_mistaken=bool(is_mistaken),
+                    period=_period(times[n]),
+                )
+                for n, source, name, time_ms, lines, is_mistaken in rows
+            ]
+
+    def coverage(self, zone: Zone) -> list[SourceDays]:
+        """Return the local days of which each source has delivered lines. Mistaken deliveries leave gaps."""
+        days, usable = defaultdict[str, set[date]](set), defaultdict[str, set[date]](set)
+        if rows := self._days():
+            with self._using():
+                mistaken = self._mistaken_deliveries()
+            # A day of UTC touches two local days, and its first and its last line show which of them have lines.
+            for source, delivery, *period in rows:
+                days[source].update(local := [day_of(time_ms, zone) for time_ms in period])
+                usable[source].update(() if delivery in mistaken else local)
+        return [
+            SourceDays(
+                source=source,
+                first=min(own),
+                last=max(own),
+                missing_days=(max(own) - min(own)).days + 1 - len(usable[source]),
+                missing=[*missing_days(usable[source], min(own), max(own))][-GAPS_SHOWN:],
+            )
+            for source, own in sorted(days.items())
+        ]
+
+    def _days(self) -> list[tuple[str, int, int, int]]:
+        rows = list[tuple[str, int, int, int]]()
+        with self._using():
+            for month in self._files.months():
+                with self._files.month(month) as file:
+                    rows += file.execute("SELECT source, delivery, first_ms, last_ms FROM days")
+        return rows
+
+    def mark_line(self, patients: Collection[str], line: str, mistake: Mistake) -> MarkCount:
+        """Mark the lines with an id among those of some DIDs and hospital numbers."""
+        counts = [self._mark("patient", number, mistake, line) for number in map(self.number_of, patients) if number]
+        return MarkCount(*map(sum, zip(*counts, strict=True)))
+
+    def mark_delivery(self, number: int, mistake: Mistake) -> MarkCount:
+        """Mark the lines that only this delivery has. If that is interrupted, the next call marks the rest."""
+        with self._using(), self._files.people as file:
+            file.execute("UPDATE deliveries SET is_mistaken = 1 WHERE number = ?", (number,))
+        return self._mark("delivery", number, mistake)
+
+    def _mark(self, column: str, value: int, mistake: Mistake, wanted: str | None = None) -> MarkCount:
+        marked = own = 0
+        for month in self._files.months():
+            after = (0, 0, 0)
+            while True:
+                # New lines must not wait for a whole delivery.
+                with self._using(), self._files.month(month) as file:
+                    rows = file.execute(_UNMARKED.format(column), (value, *after, _MARKED_AT_ONCE)).fetchall()
+                    if not rows:
+                        break
+                    marks, own_here = self._marks(rows, mistake, wanted)
+                    file.executemany("INSERT INTO mistakes VALUES (?, ?, ?)", marks)
+                    numbers = {mark.patient: key[0] for key, mark in marks.items()}
+                    self._insert([*marks.values()], numbers, mistake.now_ms)
+                    self.removals += 1
+                marked, own, after = marked + len(marks), own + own_here, (rows[-1][0], rows[-1][2], rows[-1][1])
+        return MarkCount(marked, own)
+
+    def _marks(
+        self, rows: Sequence[Any], mistake: Mistake, wanted: str | None
+    ) -> tuple[dict[tuple[int, ...], Access], int]:
+        """Return the marks for some rows by their keys, and the number of the officer's own lines among them."""
+        cipher, marks, own = self._files.cipher, dict[tuple[int, ...], Access](), 0
+        patients = {number: self._patients.get(number) for number in {row[0] for row in rows}}
+        masks = {number: Mask(cipher.key, *found) for number, found in patients.items() if found}
+        for number, place, *stored in (row for row in rows if row[0] in masks):
+            line = cipher.line(stored)
+            if not is_of_source(line.source) or wanted not in (None, name := line_id(masks[number](line))):
+                continue
+            if mistake.is_own(line):
+                own += 1
+                continue
+            mark = replace(line, who=mistake.who, name=mistake.name, source=OFFICES_SOURCE, outcome="ok")
+            mark = replace(mark, act=MARK, what=mistake.reason, purpose=f"{name} {mistake.day}")
+            marks[number, line.time_ms, place] = Access(masks[number].patient.text, mark, "officer")
+        return marks, own
+
+
+def _period(times_ms: Sequence[int]) -> tuple[int, int] | None:
+    return (min(times_ms), max(times_ms)) if times_ms else None

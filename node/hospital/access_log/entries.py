@@ -1,0 +1,595 @@
+"""The lines of a hospital's own log: how they are hashed, proved and listed. All functions are pure."""
+
+import hmac
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from hashlib import sha256
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+
+import msgspec
+
+from caretrace.merkle import list_tree
+from caretrace.merkle.list_tree import ProofError
+from caretrace.merkle.state_tree import StateTree, bucket_index, entry_leaf, make_bucket
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.own_log import LogSealed
+from caretrace.protocol.receipt import STATE_PROOF, Proven, ReceiptError, verify_state_proof
+
+# --- Lines and their hashes -------------------------------------------------------------------------------------------
+
+
+HOUR_DEPTH, NEWEST_DEPTH = 3, 4
+"""The depths of the two trees of a seal: over the patients with new lines, and over all patients."""
+OWN_SOURCE = "caretrace"
+OFFICES_SOURCE = "caretrace-offices"
+"""The source of the looks of the desk and of privacy officers. Their lines have the form of an EHR's."""
+LIST = "list of patients"
+"""The ``what`` of an access that concerned several patients, such as a ward list."""
+PROGRAM = "program"
+"""The role of a program that acted without a person."""
+MARK = "mark-mistaken"
+"""The act of an officer's line that calls another one mistaken. Its purpose has that line's id, and the day."""
+MISFILED_READ, OTHER_FILE = "read-misfiled", "other-file"
+"""The acts of the lines in ``node.hospital.access_log.notices``."""
+AHEAD_MAX_MS = 26 * 3_600_000
+"""How far a reported time may be in the future. A wrong time zone explains no more than this."""
+
+
+class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """One access to one patient's data.
+
+    Attributes:
+        who, name: the person's id in the source, and their name if the source states it.
+        what: the data that was accessed, as the source names it.
+        source: the program that reported the access.
+    """
+
+    time_ms: Uint
+    who: str
+    name: str
+    act: str
+    what: str
+    purpose: str
+    outcome: str
+    source: str
+
+    @classmethod
+    def of_row(cls, row: Sequence[Any]) -> "Line":
+        """Return the line whose fields a table or a proof has in this order."""
+        time_ms, who, name, act, what, purpose, outcome, source = row
+        return cls(
+            time_ms=time_ms, who=who, name=name, act=act, what=what, purpose=purpose, outcome=outcome, source=source
+        )
+
+
+class Access(NamedTuple):
+    """A line as a source reports it.
+
+    Attributes:
+        patient: the hospital's number as ``system|value``. The id of a Patient resource has no system.
+        role: the role of the person who accessed the data. No seal covers it.
+        nth: 2 for the second access in a delivery that gives exactly this line, and so on.
+    """
+
+    patient: str
+    line: Line
+    role: str = ""
+    nth: int = 1
+
+
+class ImportedFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A delivery. Its ``number`` is the same whenever this content is imported with the same settings."""
+
+    number: Annotated[int, msgspec.Meta(ge=1, lt=1 << 48)]
+    name: Annotated[str, msgspec.Meta(max_length=200)]
+
+
+def is_of_source(source: str) -> bool:
+    """Tell whether a system of the hospital has reported a line, and not the node itself."""
+    return source != OWN_SOURCE and not source.endswith(OFFICES_SOURCE)
+
+
+GapCause = Literal["restart", "crash", "cut", "full", "too-large"]
+GAP_CAUSES: dict[GapCause, str] = {
+    "restart": "the gateway was stopped, after it had stored what had arrived",
+    "crash": "the gateway ended without storing what was on its way",
+    "cut": "the sender was still sending when the gateway had to stop",
+    "full": "the gateway had no room for messages",
+    "too-large": "the gateway closed the connection at a message that was too large",
+}
+
+
+class Gap(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A time in which ATNA messages of a source may have been lost, by the gateway's clock."""
+
+    from_ms: Annotated[int, msgspec.Meta(ge=0, le=1 << 46)]
+    to_ms: Annotated[int, msgspec.Meta(ge=0, le=1 << 46)]
+    cause: GapCause
+
+
+class SourceState(msgspec.Struct, frozen=True, kw_only=True):
+    """What a source has delivered.
+
+    Attributes:
+        since_ms, delivered_ms: the time of its oldest event, and when its newest line arrived.
+        refused, refused_ms, refusal: how many of its events the node has refused, when it last did, and why.
+        gaps: its newest gaps, the newest first.
+    """
+
+    name: str
+    since_ms: int | None
+    delivered_ms: int | None
+    refused: int
+    refused_ms: int | None
+    refusal: str
+    gaps: tuple[Gap, ...] = ()
+
+
+class Sources(msgspec.Struct):
+    """The sources of a member's own log, and the hospital's ``zone``; empty if it is that of the machine."""
+
+    sources: list[SourceState]
+    zone: str = ""
+
+
+def repeated_read(time_ms: int, reader: str, record: bytes, access: bytes, purpose: str) -> Line:
+    """Return the line for a key that is released again under the same permit."""
+    return Line(
+        time_ms=time_ms,
+        who=reader,
+        name="",
+        act="read",
+        what=f"{IdKind.RECORD.id(record)} {IdKind.ACCESS.id(access)}",
+        purpose=purpose,
+        outcome="ok",
+        source=OWN_SOURCE,
+    )
+
+
+def hour_key(secret: bytes, seal: int) -> bytes:
+    """Return a patient's key in the tree of a seal's lines. It differs for each seal, so proofs cannot be linked."""
+    return hmac.digest(secret, _u64(seal), "sha256")
+
+
+def _line_salt(secret: bytes, seal: int, index: int) -> bytes:
+    """Return the salt of a patient's line in a seal. It prevents guessing the line from its hash."""
+    return hmac.digest(secret, b"line" + _u64(seal) + _u64(index), "sha256")
+
+
+def _line_leaf(salt: bytes, line: Line) -> bytes:
+    """Return the hash of a line."""
+    return list_tree.leaf_hash(salt + encode(msgspec.structs.astuple(line)))
+
+
+def _line_leaves(secret: bytes, seal: int, lines: Sequence[Line]) -> list[bytes]:
+    """Return the hashes of a patient's lines in a seal."""
+    return [_line_leaf(_line_salt(secret, seal, index), line) for index, line in enumerate(lines)]
+
+
+def hour_value(secret: bytes, seal: int, lines: Sequence[Line], previous: int | None) -> bytes:
+    """Return a patient's value in that tree: their lines, and the seal with their previous lines."""
+    return encode((len(lines), list_tree.root(_line_leaves(secret, seal, lines)), previous))
+
+
+def newest_key(secret: bytes, seal: int) -> bytes:
+    """Return a patient's key in the tree over all patients, which the last seal of a day has."""
+    return hmac.digest(secret, b"newest" + _u64(seal), "sha256")
+
+
+def newest_value(newest: int) -> bytes:
+    """Return a patient's value in that tree: the seal with their newest lines."""
+    return encode(newest)
+
+
+def hashed(key: bytes, value: bytes) -> tuple[bytes, bytes]:
+    """Return an entry as a tree contains it."""
+    return sha256(key).digest(), sha256(value).digest()
+
+
+def build_tree(entries: Iterable[tuple[bytes, bytes]], depth: int) -> StateTree:
+    """Build the tree over hashed entries."""
+    buckets = defaultdict[int, dict[bytes, bytes]](dict)
+    for key_hash, value_hash in entries:
+        buckets[bucket_index(key_hash, depth)][key_hash] = entry_leaf(key_hash, value_hash)
+    tree = StateTree(depth)
+    tree.fill((index, make_bucket(leaves)) for index, leaves in buckets.items())
+    return tree
+
+
+def _sealed_root(hour_root: bytes, newest_root: bytes | None) -> bytes:
+    """Return the root that goes on the ledger. Only the last seal of a day has a ``newest_root``."""
+    return hour_root if newest_root is None else list_tree.node_hash(hour_root, newest_root)
+
+
+def _u64(number: int) -> bytes:
+    return number.to_bytes(8, "big")
+
+
+# --- Masked lines -----------------------------------------------------------------------------------------------------
+# A line of an EHR is sealed in this form: digests replace the person's name, and add the patient's number. So a
+# hospital can withhold a name, and the patient can still check the line.
+
+
+class DigestText(msgspec.Struct, frozen=True, array_like=True):
+    """The text behind a digest in a sealed line. The salt prevents guessing it."""
+
+    salt: Bytes32
+    text: str
+
+    @property
+    def digest(self) -> str:
+        """The digest that the sealed line has instead of the text."""
+        return sha256(self.salt + self.text.encode()).hexdigest()
+
+
+class Mask:
+    """Masks the lines of one patient id. ``people`` collects the names behind the digests."""
+
+    def __init__(self, log_key: bytes, patient: str, secret: bytes) -> None:
+        """Use the log's key, which no patient knows, and the patient's id and secret."""
+        self.secret = secret
+        self.patient = DigestText(hmac.digest(secret, b"patient", "sha256"), patient)
+        self.people: dict[str, DigestText] = {}
+        self._key = hmac.digest(log_key, b"names" + secret, "sha256")
+        self._patient_digest = self.patient.digest
+        self._digests: dict[tuple[str, str, str], str] = {}
+
+    @property
+    def log(self) -> str:
+        """A short name for this patient id's part of the log. It does not reveal the id."""
+        return self._patient_digest[:8]
+
+    def __call__(self, line: Line) -> Line:
+        """Return a line as it is sealed."""
+        if line.source == OWN_SOURCE:
+            return line
+        person = (line.who, line.name, line.source)
+        if person not in self._digests:
+            name = DigestText(hmac.digest(self._key, encode(person), "sha256"), line.name or line.who)
+            self._digests[person] = name.digest
+            self.people[name.digest] = name
+        return msgspec.structs.replace(line, who=self._digests[person], name=self._patient_digest)
+
+
+def line_id(line: Line) -> str:
+    """Return the short id of a masked line. It is the same before and after the seal."""
+    return sha256(encode(msgspec.structs.astuple(line))).hexdigest()[:12]
+
+
+# --- A patient's lines with their proofs ------------------------------------------------------------------------------
+
+
+class Seal(msgspec.Struct, frozen=True):
+    """The roots of a seal's trees, and the receipt of its transaction. The receipt is None until it is committed."""
+
+    number: Uint
+    hour_root: Bytes32
+    newest_root: Bytes32 | None
+    receipt: bytes | None = None
+
+    @property
+    def root(self) -> bytes:
+        """The root on the ledger."""
+        return _sealed_root(self.hour_root, self.newest_root)
+
+
+class SealedLines(msgspec.Struct, frozen=True):
+    """A patient's lines in one seal, the seal with their previous lines, and the proof to ``hour_root``."""
+
+    seal: Seal
+    lines: tuple[Line, ...]
+    previous: Uint | None
+    proof: bytes
+
+
+class Closing(msgspec.Struct, frozen=True):
+    """The last seal of a day, the seal with the patient's newest lines until then, and the proof to ``newest_root``."""
+
+    seal: Seal
+    newest: Uint | None
+    proof: bytes
+
+
+class ReaderNames(TypedDict, total=False):
+    """Who has opened a record again, as trails name them. It is empty if the ledger does not know them."""
+
+    actor: str
+    member: str
+    actor_name: str | None
+    actor_role: str | None
+    hospital: str | None
+    ask: str | None
+    logged_in: bool
+
+
+class LogPage(msgspec.Struct, frozen=True, kw_only=True):
+    """Some of a patient's lines at one member. Only the first page has ``waiting``, ``closing`` and ``lost``.
+
+    Attributes:
+        secret: the patient's secret in this log; None if the log does not know the patient.
+        waiting: the lines that are not sealed yet.
+        sealed: the sealed lines, the newest seal first.
+        next: the seal with which the next page begins.
+        lost: the ranges of seals whose lines the member no longer has, such as after it restored a backup.
+        people: the names and hospitals for ``who``, as in trails. No seal covers them.
+        names: the names behind the digests in ``who``, unless the member withholds them.
+        kept_from: the oldest seal that the member still has, if it has deleted earlier ones because of their age.
+    """
+
+    member: MemberName
+    secret: Bytes32 | None = None
+    waiting: tuple[Line, ...] = ()
+    sealed: tuple[SealedLines, ...] = ()
+    next: Uint | None = None
+    closing: Closing | None = None
+    lost: tuple[tuple[Uint, Uint], ...] = ()
+    people: dict[str, ReaderNames] = {}
+    names: tuple[DigestText, ...] = ()
+    kept_from: Seal | None = None
+
+
+class LineProof(Value, frozen=True, kw_only=True):
+    """The proof that a member has sealed one line. It has neither the patient's secret nor another line.
+
+    Attributes:
+        name, patient: the texts behind the two digests of an EHR's line. ``name`` is None if the member withholds it.
+        index, count, path: the place of the line among the patient's lines in this seal.
+        key, previous, proof: the patient's entry in the hour's tree.
+    """
+
+    kind: Literal["look"]
+    version: Literal[0]
+    member: MemberName
+    line: tuple[Uint, str, str, str, str, str, str, str]
+    name: DigestText | None
+    patient: DigestText | None
+    salt: Bytes32
+    index: Uint
+    count: Uint
+    path: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=list_tree.PATH_HASHES_MAX)]
+    key: Bytes32
+    previous: Uint | None
+    proof: bytes
+    seal: Uint
+    hour_root: Bytes32
+    newest_root: Bytes32 | None
+    receipt: bytes
+
+
+LINE_PROOF: Form[LineProof] = Form(LineProof, 1 << 17)
+
+
+class LogMismatchError(Exception):
+    """The lines that a member shows are not those that it has sealed."""
+
+    code = "log.mismatch"
+
+
+class CheckedLog(NamedTuple):
+    """The result of a check.
+
+    Attributes:
+        sealed: the lines that match a seal on the ledger, the newest seal first.
+        closed_ms: the time of a day's last seal that names no other lines of this patient; None if that is not proved.
+        kept_ms: the time of the oldest seal that the member has kept; None if it has deleted none.
+    """
+
+    sealed: Sequence[SealedLines]
+    closed_ms: int | None
+    kept_ms: int | None = None
+
+
+def check_log(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]) -> CheckedLog:
+    """Check all pages of a patient's lines against the seals on the ledger. ``verify`` verifies a receipt.
+
+    Raises:
+        LogMismatchError: a line was changed, added or left out after its seal, or a proof is invalid.
+    """
+    first, sealed = pages[0], [part for page in pages for part in page.sealed]
+    secret, numbers = first.secret, [part.seal.number for part in sealed]
+    if secret is None:
+        if sealed:
+            raise LogMismatchError("the sealed lines come without the patient's secret")
+        return CheckedLog((), None)
+    kept_ms = verify_seal(first.member, first.kept_from, verify) if first.kept_from else None
+    for part, following in zip(sealed, [*numbers[1:], None], strict=False):
+        number = part.seal.number
+        verify_seal(first.member, part.seal, verify)
+        value = hour_value(secret, number, part.lines, part.previous)
+        _verify_entry(number, part.proof, hour_key(secret, number), value, part.seal.hour_root)
+        _require_listed(first, number, part.previous, following)
+    if (closing := first.closing) is None:
+        return CheckedLog(sealed, None, kept_ms)
+    seal, closed_ms = closing.seal, verify_seal(first.member, closing.seal, verify)
+    newest = None if closing.newest is None else newest_value(closing.newest)
+    _verify_entry(seal.number, closing.proof, newest_key(secret, seal.number), newest, seal.newest_root or b"")
+    _require_listed(first, seal.number, closing.newest, next((each for each in numbers if each <= seal.number), None))
+    # Attack: a member hides all lines by showing a new secret, under which it has truly sealed nothing.
+    return CheckedLog(sealed, closed_ms if sealed else None, kept_ms)
+
+
+def _require_listed(first: LogPage, seal: int, named: int | None, listed: int | None) -> None:
+    """Check that the list goes on with the seal that another seal names, unless that one was deleted for its age."""
+    is_deleted = named is not None and first.kept_from is not None and named < first.kept_from.number
+    if listed != (None if is_deleted else named):
+        raise LogMismatchError(f"seal {seal} names {_named(named)}, but the list has {_named(listed)}")
+
+
+def prove_line(
+    member: str, secret: bytes, part: SealedLines, index: int, name: DigestText | None, patient: DigestText | None
+) -> LineProof:
+    """Return the proof of one of a patient's lines in a seal."""
+    seal, leaves = part.seal, _line_leaves(secret, part.seal.number, part.lines)
+    line = ("look", 0, member, msgspec.structs.astuple(part.lines[index]), name, patient)
+    place = (_line_salt(secret, seal.number, index), index, len(leaves), list_tree.inclusion_path(leaves, index))
+    entry = (hour_key(secret, seal.number), part.previous, part.proof)
+    return msgspec.convert((*line, *place, *entry, *msgspec.structs.astuple(seal)), LineProof)
+
+
+def is_line_proof(data: bytes) -> bool:
+    """Tell whether a file begins like the proof of a line."""
+    return data[3:8] == b"\xa4look"
+
+
+def check_line(proof: LineProof, verify: Callable[[bytes], Proven]) -> int:
+    """Check the proof of one line. Return the time of its seal.
+
+    Raises:
+        LogMismatchError: the member has not sealed this line.
+    """
+    line = Line.of_row(proof.line)
+    if any(text and text.digest != digest for text, digest in ((proof.name, line.who), (proof.patient, line.name))):
+        raise LogMismatchError("the line has another name or another patient")
+    try:
+        root = list_tree.root_from_path(_line_leaf(proof.salt, line), proof.index, proof.count, proof.path)
+    except ProofError as error:
+        raise LogMismatchError(str(error)) from None
+    _verify_entry(proof.seal, proof.proof, proof.key, encode((proof.count, root, proof.previous)), proof.hour_root)
+    return verify_seal(proof.member, Seal(proof.seal, proof.hour_root, proof.newest_root, proof.receipt), verify)
+
+
+def verify_seal(member: str, seal: Seal, verify: Callable[[bytes], Proven]) -> int:
+    """Check that the member has put a seal on the ledger. Return the time of its block.
+
+    Raises:
+        LogMismatchError: the seal's receipt does not show this.
+    """
+    try:
+        proven = verify(seal.receipt or b"")
+    except ReceiptError as error:
+        raise LogMismatchError(f"the receipt of seal {seal.number} is invalid: {error}") from None
+    if proven.outcome.code != "ok" or LogSealed(member, seal.number, seal.root) not in proven.outcome.events:
+        raise LogMismatchError(f"the receipt does not show that {member} has put this root into seal {seal.number}")
+    return proven.header.time_ms
+
+
+def _verify_entry(number: int, proof: bytes, key: bytes, value: bytes | None, root: bytes) -> None:
+    try:
+        verify_state_proof(STATE_PROOF.decode(proof), key, value, root)
+    except (DecodeError, ProofError):
+        raise LogMismatchError(f"a line does not match seal {number}") from None
+
+
+def _named(seal: int | None) -> str:
+    return "no further lines" if seal is None else f"lines of seal {seal}"
+
+
+# --- A patient's one list of accesses ---------------------------------------------------------------------------------
+# An entry is a line of a trail, as ``GET /v1/accesses`` has it, or a line of a hospital's own log. ``origin`` says
+# which (docs/spec/access-log.md). node/web/js/looks.js folds entries in the same way.
+
+
+LEDGER, EHR, REPEAT = "ledger", "ehr", "repeat"
+ACTIONS_SEEN = ("list-records", "hold-record", "declare-treatment", "end-treatment", "export-for-study")
+"""The actions on the ledger that the list has beside reads and emergencies."""
+SAME_READ = timedelta(minutes=5)
+"""How far apart the ledger and an EHR may have the same read."""
+TIME_MS_MAX = 253_402_300_799_000
+_ACTIONS = {"read", "emergency", *ACTIONS_SEEN}
+_TITLES = {"dr", "prof", "med", "md", "rn"}
+
+Entry = dict[str, Any]
+
+
+class Row(NamedTuple):
+    """What one person did on one day, the newest entry first. ``folded`` is ``programs``, ``lists`` or None."""
+
+    day: str
+    folded: str | None
+    entries: list[Entry]
+
+
+def pass_message(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
+    """Return what a patient or a delegate signs to let a member's node fetch the patient's lines from other members."""
+    return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
+
+
+def entry_of(line: Line, seal: int | None, name: str | None, role: str) -> Entry:
+    """Return the entry for a masked line, without the fields that say whose log has it."""
+    time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=min(line.time_ms, TIME_MS_MAX))
+    entry: Entry = {
+        "origin": REPEAT if line.source == OWN_SOURCE else EHR,
+        "time": time.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "line": line_id(line),
+        "seal": seal,
+        "actor": line.who,
+        "action": line.act,
+        "purpose": line.purpose or None,
+        "outcome": line.outcome,
+    }
+    if line.source == OWN_SOURCE:
+        record, _, access = line.what.partition(" ")
+        return entry | {"record": record, "access": access}
+    return entry | {"actor_name": name, "actor_role": role or None, "what": line.what, "source": line.source}
+
+
+def is_access(line: Mapping[str, Any]) -> bool:
+    """Tell whether a line of a trail says that somebody saw, or tried to see, a patient's data."""
+    return line["action"] in _ACTIONS
+
+
+def fold(entries: Iterable[Entry], day_of: Callable[[str], str]) -> list[Row]:
+    """Return one row for each person and day, the newest first. Programs and ward lists come last.
+
+    If an EHR has logged a read that the ledger has too, the EHR's entry joins that row, and gets ``same_as``.
+    """
+    ordered = sorted(with_marks(entries), key=lambda entry: entry["time"], reverse=True)
+    reads = defaultdict[object, list[Entry]](list)
+    for each in ordered:
+        if each["origin"] == LEDGER and each["action"] == "read" and each.get("served") and each.get("actor_name"):
+            reads[_person(each), _slot(each)].append(each)
+    rows: dict[object, Row] = {}
+    for each in ordered:
+        folded = fold_of(each)
+        same = _same_read(each, reads) if each["origin"] == EHR and not folded else None
+        head = same or each
+        # The digest of a person differs between two numbers of one patient.
+        who = _person(head) if head["origin"] == EHR and head["actor_name"] else head["actor"]
+        day = day_of(head["time"])
+        row = rows.setdefault((day, folded, who), Row(day, folded, []))
+        row.entries.append(each | {"same_as": same["transaction"]} if same else each)
+    return sorted(rows.values(), key=lambda row: row.folded or "")
+
+
+def with_marks(entries: Iterable[Entry]) -> list[Entry]:
+    """Move each mark into the entry that it calls mistaken, as ``mistaken``. One mark covers one of equal lines."""
+    marks, others = defaultdict[tuple[str, str], list[Entry]](list), list[Entry]()
+    for each in entries:
+        if each["origin"] == EHR and each["action"] == MARK and each["source"].endswith(OFFICES_SOURCE):
+            marks[each["member"], (each["purpose"] or "").partition(" ")[0]].append(each)
+        else:
+            others.append(each)
+    for at, each in enumerate(others):
+        if each["origin"] == EHR and (own := marks.get((each["member"], each["line"]))):
+            mark = own.pop()
+            about = {"reason": mark["what"], "day": mark["purpose"].partition(" ")[2], "by": mark["actor_name"]}
+            others[at] = each | {"mistaken": about | {"line": mark["line"], "seal": mark["seal"]}}
+    return others + [mark for left in marks.values() for mark in left]
+
+
+def fold_of(entry: Entry) -> str | None:
+    """Return where a list folds an entry of a program or of a ward list; None for all others."""
+    if entry["origin"] != EHR:
+        return None
+    return "programs" if entry["actor_role"] == PROGRAM else "lists" if entry["what"] == LIST else None
+
+
+def _person(entry: Entry) -> tuple[str, frozenset[str]]:
+    """Return a hospital and a name in a form that is equal for "Dr Ben Osei" and "OSEI, Ben"."""
+    return entry["member"], frozenset(re.findall(r"[^\W_]+", (entry.get("actor_name") or "").lower())) - _TITLES
+
+
+def _slot(entry: Entry) -> int:
+    """Number the periods of ``SAME_READ``, so that a search for the same read needs only three of them."""
+    return int(datetime.fromisoformat(entry["time"]).timestamp() // SAME_READ.total_seconds())
+
+
+def _same_read(entry: Entry, reads: Mapping[object, Sequence[Entry]]) -> Entry | None:
+    if entry["action"] not in ("read", "query") or "mistaken" in entry or entry["outcome"] != "ok":
+        return None
+    time = datetime.fromisoformat(entry["time"])
+    near = (read for step in (1, 0, -1) for read in reads.get((_person(entry), _slot(entry) + step), ()))
+    return next((read for read in near if abs(datetime.fromisoformat(read["time"]) - time) <= SAME_READ), None)

@@ -1,0 +1,730 @@
+"""Reads the files that a hospital's systems export for its own log.
+
+Accesses come as FHIR AuditEvents, ATNA audit messages, or tables. The privacy officer's lists of staff, patients and
+encounters come as tables too.
+"""
+
+import codecs
+import csv
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import date
+from functools import partial
+from itertools import chain, count, islice
+from typing import Any, NamedTuple
+from xml.etree.ElementTree import Element, TreeBuilder
+from xml.parsers import expat
+
+import msgspec
+
+from node.config import LogSource
+from node.formats.fhir.patient_matching import Demographics, birth_dates
+from node.hospital.access_log.anomaly_rules import Employee, Encounter, ListedPatient, split_name
+from node.hospital.access_log.audit_events import read_audit_event, read_audit_message
+from node.hospital.access_log.ingest import (
+    ABOUT_NOBODY,
+    ACTS,
+    Event,
+    EventError,
+    FormError,
+    Found,
+    HeaderError,
+    clean,
+    is_no_number,
+    number_of,
+    read_time,
+)
+
+# --- Recognising the format -------------------------------------------------------------------------------------------
+
+
+EVENT_CHARS_MAX = 4 << 20
+CHUNK_BYTES = 1 << 18
+NOT_UTF8 = "the text is not UTF-8, and was read as Windows-1252; if names look wrong, set the source's encoding"
+
+_OTHER_FILES = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0", b"%PDF")
+_DECLARED_ENCODING = re.compile(rb"<\?xml[^>]{1,40}encoding=[\"']((?:iso-8859|windows)-[0-9]{1,4})[\"']", re.IGNORECASE)
+_LINE = re.compile(r"[^\r\n]*(?:\r\n|\r|\n)")
+_JSON = re.compile(r'\{\s*"\w+"\s*:')
+_SPACE = re.compile(r"[\s\ufeff]*")
+_OPENING = re.compile(
+    r"<((?:\w{1,40}:)?Audit(?:Message|Event))[\s>]|<resource>\s{0,200}<(?!AuditEvent)([A-Z]\w{0,40})\W"
+)
+_OPENING_CHARS_MAX = 300
+_BUNDLE_TYPE = re.compile(r"<(?:\w+:)?type\s+value=[\"'](\w+)")
+
+
+class Delivery:
+    """The events in one file or request. Only one of them is in memory at a time.
+
+    Attributes:
+        bundle_type: the type of the FHIR Bundle, if it is one; known once all events are read.
+        guess: what was assumed about the encoding.
+    """
+
+    def __init__(self, read: Callable[[int], bytes], source: LogSource) -> None:
+        """Get the bytes from ``read``, which returns as many as it is asked for until they end."""
+        self._read = read
+        self._source = source
+        self.bundle_type = ""
+        self.guess = ""
+
+    def __iter__(self) -> Iterator[Found]:
+        """Yield each event, or why it is refused.
+
+        Raises:
+            FormError: the rest cannot be read.
+        """
+        texts = self._texts()
+        head = next(texts, "")
+        texts, start = chain([head], texts), head.lstrip()[:1]
+        if not start:
+            raise FormError("it is empty")
+        is_table, has_xml = bool(self._source.columns), _OPENING.search(head)
+        if start in "{[" and (_JSON.search(head) or not (is_table or has_xml)):
+            yield from self._json_lines(_lines(texts)) if _is_ndjson(head) else self._json(_JsonText(texts))
+        elif has_xml or (start == "<" and not is_table):
+            found = _BUNDLE_TYPE.search(_OPENING.split(head, maxsplit=1)[0])
+            self.bundle_type = found[1] if found else ""
+            yield from self._xml(texts)
+        else:
+            yield from _read_table(_lines(texts), self._source)
+
+    def lines(self) -> Iterator[str]:
+        """Yield the lines of the text instead, for a table of something other than events."""
+        return _lines(self._texts())
+
+    def _texts(self) -> Iterator[str]:
+        data = self._read(CHUNK_BYTES)
+        if data.startswith(_OTHER_FILES):
+            raise FormError(
+                "it is a workbook, an archive or a PDF", "unpack it, or export CSV; the commands also read xlsx"
+            )
+        encoding: str = json.detect_encoding(data)
+        if encoding == "utf-8":
+            declared = _DECLARED_ENCODING.search(data[:1000])
+            encoding = self._source.encoding or (declared[1].decode() if declared else "utf-8-sig")
+        try:
+            decoder = codecs.getincrementaldecoder(encoding)()
+        except LookupError:
+            raise FormError(f"its encoding {encoding} is not supported", "save it as UTF-8") from None
+        for chunk in chain([data], iter(partial(self._read, CHUNK_BYTES), b""), [b""]):
+            pending = decoder.getstate()[0]
+            try:
+                text = decoder.decode(chunk, final=not chunk)
+            except UnicodeDecodeError:
+                if encoding != "utf-8-sig":
+                    raise FormError(f"it is not a text in {encoding}", "save it as UTF-8") from None
+                # Files that were joined may have both encodings.
+                decoder, self.guess = codecs.getincrementaldecoder(encoding)("caretrace-1252"), NOT_UTF8
+                text = decoder.decode(pending + chunk, final=not chunk)
+            yield text
+
+    def _json_lines(self, lines: Iterator[str]) -> Iterator[Found]:
+        for number, line in enumerate(lines, 1):
+            if line := line.strip().lstrip("\ufeff"):
+                try:
+                    value = msgspec.json.decode(line)
+                except (msgspec.DecodeError, RecursionError):
+                    yield f"line {number}", EventError("JSON", "it is malformed, or cut short")
+                else:
+                    yield from self._resources(f"line {number}", value)
+
+    def _resources(self, where: str, value: Any) -> Iterator[Found]:
+        if not isinstance(value, dict) or value.get("resourceType") != "Bundle":
+            yield where, _attempt(read_audit_event, value, self._source)
+            return
+        self.bundle_type, entries = str(value.get("type", "")), value.get("entry", [])
+        for number, entry in enumerate(entries if isinstance(entries, list) else [entries], 1):
+            yield f"{where}, entry {number}", self._entry(entry)
+
+    def _entry(self, entry: Any) -> Event | EventError:
+        return _attempt(read_audit_event, entry.get("resource") if isinstance(entry, dict) else None, self._source)
+
+    def _json(self, text: "_JsonText") -> Iterator[Found]:
+        """Read resources, lists of resources and Bundles, in any layout."""
+        numbers = count(1)
+        while start := text.peek():
+            if start == "[":
+                for _ in text.items("[]"):
+                    yield from self._resources(f"event {next(numbers)}", text.value())
+                continue
+            fields = dict[str, Any]()
+            for _ in text.items("{}"):
+                name = str(text.value())
+                text.skip(":")
+                if name == "entry" and text.peek() == "[":
+                    fields["resourceType"] = "Bundle"
+                    for _ in text.items("[]"):
+                        yield f"entry {next(numbers)}", self._entry(text.value())
+                else:
+                    fields[name] = text.value()
+            yield from self._resources(f"event {next(numbers)}", fields)
+
+    def _xml(self, texts: Iterator[str]) -> Iterator[Found]:
+        """Read each event by itself. What is between them, such as syslog headers, is skipped."""
+        number = 0
+        for number, piece in enumerate(_xml_pieces(texts), 1):
+            yield f"event {number}", piece if isinstance(piece, EventError) else _attempt(self._xml_event, piece)
+        if not number and not self.bundle_type:
+            raise FormError("it contains no AuditEvent and no AuditMessage")
+
+    def _xml_event(self, piece: str) -> Event:
+        # A piece begins with its element, so it cannot declare entities.
+        builder, parser = TreeBuilder(), expat.ParserCreate()
+        parser.StartElementHandler = lambda name, attributes: builder.start(name.rpartition(":")[2], attributes)
+        parser.EndElementHandler = lambda name: builder.end(name.rpartition(":")[2])
+        parser.CharacterDataHandler = builder.data
+        try:
+            parser.Parse(piece, True)
+        except expat.ExpatError as error:
+            raise EventError("XML", f"it is malformed: {expat.ErrorString(error.code)}") from None
+        root = builder.close()
+        if root.tag == "AuditMessage":
+            return read_audit_message(root, self._source, hash(piece))
+        return read_audit_event(_as_json(root), self._source)
+
+
+def _as_1252(error: UnicodeError) -> tuple[str, int]:
+    assert isinstance(error, UnicodeDecodeError)
+    return error.object[error.start : error.end].decode("cp1252", "replace"), error.end
+
+
+codecs.register_error("caretrace-1252", _as_1252)
+
+
+def _attempt(read: Callable[..., Event], *arguments: Any) -> Event | EventError:
+    try:
+        return read(*arguments)
+    except EventError as error:
+        return error
+    except (RecursionError, UnicodeEncodeError):
+        return EventError("event", "it is nested too deeply, or contains half a character")
+
+
+def _too_long() -> FormError:
+    return FormError(f"a line or an event is malformed, or longer than {EVENT_CHARS_MAX >> 20} MiB")
+
+
+def _lines(texts: Iterator[str]) -> Iterator[str]:
+    """Yield lines with their ends."""
+    rest = ""
+    for text in texts:
+        rest += text
+        # A final carriage return may be followed by a line feed.
+        end = max(rest.rfind("\n"), rest.rfind("\r", 0, -1)) + 1
+        yield from _LINE.findall(rest, 0, end)
+        if len(rest := rest[end:]) > EVENT_CHARS_MAX:
+            raise _too_long()
+    if rest:
+        yield rest
+
+
+def _is_ndjson(head: str) -> bool:
+    """Tell whether one of the first lines is a whole resource; the very first may be damaged."""
+    for line in head.lstrip().split("\n", 3)[:3]:
+        with suppress(msgspec.DecodeError, RecursionError):
+            if line.startswith("{") and "resourceType" in msgspec.json.decode(line):
+                return not head.lstrip().startswith("[")
+    return False
+
+
+class _JsonText:
+    """Reads JSON value by value, so that a Bundle need not fit into memory."""
+
+    def __init__(self, texts: Iterator[str]) -> None:
+        self._texts = texts
+        self._text = ""
+        self._at = 0
+        self._lines_before = 0
+        self._decode = json.JSONDecoder().raw_decode
+
+    def _read_more(self) -> bool:
+        if len(self._text) - self._at > EVENT_CHARS_MAX:
+            raise _too_long()
+        if (more := next(self._texts, None)) is None:
+            return False
+        self._lines_before += self._text.count("\n", 0, self._at)
+        self._text, self._at = self._text[self._at :] + more, 0
+        return True
+
+    def _malformed(self, at: int) -> FormError:
+        line = self._lines_before + self._text.count("\n", 0, at) + 1
+        return FormError(f"line {line}: the JSON is malformed, or cut short")
+
+    def peek(self) -> str:
+        """Return the next character that is not white space; empty at the end."""
+        while True:
+            found = _SPACE.match(self._text, self._at)
+            self._at = found.end() if found else self._at
+            if self._at < len(self._text) or not self._read_more():
+                return self._text[self._at : self._at + 1]
+
+    def skip(self, character: str) -> None:
+        if self.peek() != character:
+            raise self._malformed(self._at)
+        self._at += 1
+
+    def items(self, brackets: str) -> Iterator[None]:
+        """Yield before each item of a list or an object. The caller reads the item."""
+        self.skip(brackets[0])
+        while self.peek() != brackets[1]:
+            yield
+            if self.peek() != brackets[1]:
+                self.skip(",")
+        self.skip(brackets[1])
+
+    def value(self) -> Any:
+        self.peek()
+        while True:
+            try:
+                value, end = self._decode(self._text, self._at)
+            except (ValueError, RecursionError) as error:
+                if not self._read_more():
+                    raise self._malformed(getattr(error, "pos", self._at)) from None
+            else:
+                # A number at the end of the text may have more digits.
+                if end < len(self._text) or not self._read_more():
+                    self._at = end
+                    return value
+
+
+def _xml_pieces(texts: Iterator[str]) -> Iterator[str | EventError]:
+    """Yield each AuditMessage and AuditEvent. One that is cut short ends where the next begins."""
+    text = ""
+    for more in chain(texts, [None]):
+        text += more or ""
+        opening, done = _OPENING.search(text), 0
+        while opening:
+            inside = opening.end()
+            following = _OPENING.search(text, inside)
+            limit = following.start() if following else len(text)
+            if opening[2]:
+                yield EventError("resourceType", "this is not an AuditEvent", opening[2])
+            elif closing := re.compile(rf"</{opening[1]}\s*>").search(text, inside, limit):
+                yield text[opening.start() : closing.end()]
+            elif following or more is None:
+                yield EventError("XML", "the event is cut short")
+            else:
+                break
+            opening, done = following, inside
+        text = text[opening.start() if opening else max(done, len(text) - _OPENING_CHARS_MAX) :]
+        if len(text) > EVENT_CHARS_MAX:
+            raise _too_long()
+
+
+def _as_json(element: Element) -> Any:
+    """Return an element of FHIR's XML as it is in JSON, except that all its children are in lists."""
+    if "value" in element.attrib:
+        return element.attrib["value"]
+    if element.tag == "contained" and len(element):
+        return _as_json(element[0])
+    fields: dict[str, Any] = {"resourceType": [element.tag]} if element.tag[0].isupper() else {}
+    for child in element:
+        fields.setdefault(child.tag, []).append(_as_json(child))
+    return fields
+
+
+# --- Tables, such as the daily extract of an EHR's log ----------------------------------------------------------------
+
+
+_DELIMITERS = "\t;,|"
+_HEADER_LINES_MAX = 50
+_ROW_LINES_MAX = 20
+_QUOTED = re.compile(r'="([^"]*)"|"([^"]*)"|\'([0-9].*)')
+"""Matches what protects a number from a spreadsheet: ``="0042"``, ``"0042"`` and ``'0042``."""
+_SPOILED = re.compile(r"[0-9](?:[.,][0-9]+)?[eE]\+[0-9]+|[0-9]+[.,]00?|[0-9]{1,3}(?:,[0-9]{3})+|#.*")
+_FILLER = re.compile(r"[-=+:\s]*|(?:#|\(?[0-9]+ (?:rows?|zeilen?)\b|(?:totals?|summe|gesamt)\b).*", re.IGNORECASE)
+"""Matches rows that hold no event: empty ones, rules, comments, and counts below the table."""
+_EMPTY_CELLS = frozenset({"-", "--", "null", "(null)", "<null>", "n/a", "#n/a", "\\n"})
+_SHORT_WORDS = {
+    "number": "# no nr nbr num",
+    "date": "dt",
+    "time": "tm",
+    "datetime": "dttm",
+    "patient": "pat pt",
+    "medical": "med",
+    "record": "rec",
+    "employee": "emp empl personnel prsnl",
+    "department": "dept dep",
+    "address": "addr",
+    "admission": "adm admit",
+    "discharge": "disch dsch",
+}
+_IN_FULL = {short: word for word, shorts in _SHORT_WORDS.items() for short in shorts.split()}
+_ACT_WORDS = {
+    "read": "read$ reads$ reading view open select display access look lesen anzeige ansicht öffn",
+    "create": "create insert add$ added$ new$ anlegen erstell neu$ neuanlage",
+    "update": "update edit modif change write änder bearbeit",
+    "delete": "delete remove lösch",
+    "query": "query search find such",
+    "export": "export download",
+    "print": "print druck",
+}
+"""How the words of each act begin. With ``$`` the word ends there: "address" and "Neurologie" create nothing."""
+_ACT_PATTERNS = tuple((act, re.compile(words.replace(" ", "|"))) for act, words in _ACT_WORDS.items())
+_OK = frozenset({"", "ok", "success", "successful", "succeeded", "granted", "allowed", "erfolg", "erfolgreich"})
+_FAILED = frozenset({"failed", "failure", "fail", "error", "denied", "refused", "fehler", "abgelehnt", "verweigert"})
+
+_Places = Mapping[str, Sequence[int]]
+"""For each field of an event, the positions of its columns."""
+Values = tuple[str, dict[str, str] | EventError]
+"""Where a row is, and its fields or why it is refused."""
+
+
+def _read_table(lines: Iterator[str], source: LogSource) -> Iterator[Found]:
+    """Yield the event of each row below the header.
+
+    Raises:
+        FormError: no header has the source's columns.
+    """
+    head = list(islice(lines, _HEADER_LINES_MAX))
+    start, delimiter, header = _find_header(head, source)
+    names = [_plain_title(cell) for cell in header]
+    places = {field: [names.index(_plain_title(name)) for name in each] for field, each in _columns(source).items()}
+    titles = {field: clean(header[each[0]]) for field, each in places.items()}
+    rows = _rows(chain(head[start + 1 :], lines), delimiter, start + 2, len(header))
+    for where, values in _fields_of_rows(rows, header, places, ("time", "patient", "who")):
+        try:
+            yield where, values if isinstance(values, EventError) else _event_of_row(values, titles, source)
+        except EventError as error:
+            yield where, error
+
+
+def read_fields(
+    lines: Iterator[str], titles: Mapping[str, Sequence[str]], required: Sequence[str]
+) -> tuple[dict[str, str], Iterator[Values]]:
+    """Read any table. ``titles`` has the names that each field's column may have, the best first.
+
+    Return the column of each field that has one, and the rows.
+
+    Raises:
+        FormError: no header has the required fields.
+    """
+    head, tried = list(islice(lines, _HEADER_LINES_MAX)), []
+    for start, line in enumerate(head):
+        for delimiter in _DELIMITERS:
+            header = _split(line[:100_000], delimiter)
+            places = _places_in(header, titles)
+            if places.keys() >= {*required} and len(places) > 1:
+                rows = _rows(chain(head[start + 1 :], lines), delimiter, start + 2, len(header))
+                columns = {field: clean(header[at]) for field, (at,) in places.items()}
+                return columns, _fields_of_rows(rows, header, places, required)
+            tried.append((len(places), len(header), header, [*places]))
+    *_, header, fields = max(tried, default=(0, 0, [], []))
+    missing = ", ".join(field for field in required if field not in fields) or "anything else"
+    detail = f"no column was recognised for {missing}; the header has {clean(', '.join(header), 600) or 'nothing'}"
+    raise HeaderError(detail, f"name the columns with --column FIELD=TITLE; the fields are {', '.join(titles)}")
+
+
+def _places_in(header: Sequence[str], titles: Mapping[str, Sequence[str]]) -> _Places:
+    """Return the column of each field that has one. Abbreviations count only if no title fits as it is."""
+    places = dict[str, list[int]]()
+    for spelling in (_plain_title, _title_in_full):
+        names = [*map(spelling, header)]
+        for field, wanted in titles.items():
+            if found := [names.index(name) for name in map(spelling, wanted) if name in names]:
+                places.setdefault(field, found[:1])
+    return {field: places[field] for field in titles if field in places}
+
+
+def _title_in_full(title: str) -> str:
+    words = re.findall(r"[^\W_]+|#", title.casefold())
+    # "No." alone may only count the rows.
+    return "".join(_IN_FULL.get(word, word) if len(words) > 1 else word for word in words)
+
+
+def is_spoiled(number: str) -> bool:
+    """Tell whether a spreadsheet has changed a number, as to 4.7E+11."""
+    return bool(_SPOILED.fullmatch(number))
+
+
+def _fields_of_rows(
+    rows: Iterator[tuple[int, list[str]]], header: Sequence[str], places: _Places, required: Sequence[str]
+) -> Iterator[Values]:
+    """Yield the fields of each row, except those of fillers and repeated headers."""
+    names, needed = [_plain_title(cell) for cell in header], max(max(each) for each in places.values())
+    width = 0
+    for number, cells in rows:
+        is_filler = _FILLER.fullmatch(" ".join(cells).strip()) and not _has_all(cells, places, required)
+        if is_filler or (_plain_title(cells[0]) == names[0] and [_plain_title(cell) for cell in cells] == names):
+            continue
+        # Some programs end each row with a separator. The first row shows that.
+        width = width or (len(header) if any(cells[len(header) :]) else max(len(cells), len(header)))
+        where = f"line {number}"
+        # A separator within a cell moves the later cells, so the patient's column could hold something else.
+        if not needed < len(cells) <= width or any(cell.strip() for cell in cells[len(header) :]):
+            yield where, EventError("row", f"it does not have the {len(header)} columns of the header", str(len(cells)))
+        else:
+            yield (
+                where,
+                {field: " ".join(_cell_text(cells[at]) for at in each).strip() for field, each in places.items()},
+            )
+
+
+def _columns(source: LogSource) -> dict[str, tuple[str, ...]]:
+    return {field: (each,) if isinstance(each, str) else each for field, each in source.columns.items()}
+
+
+def _plain_title(name: str) -> str:
+    return re.sub(r"[\W_]+", "", clean(name).casefold())
+
+
+def _split(line: str, delimiter: str) -> list[str]:
+    return next(csv.reader([line.rstrip("\r\n")], delimiter=delimiter, skipinitialspace=True), [])
+
+
+def _find_header(head: Sequence[str], source: LogSource) -> tuple[int, str, list[str]]:
+    """Return the header's position, its separator and its cells."""
+    wanted = {_plain_title(name): name for each in _columns(source).values() for name in each}
+    best: tuple[int, int, list[str]] = (0, 0, [])
+    for at, line in enumerate(head):
+        for delimiter in _DELIMITERS:
+            cells = _split(line[:100_000], delimiter)
+            names = [_plain_title(cell) for cell in cells]
+            if wanted and wanted.keys() <= set(names):
+                if twice := [name for plain, name in wanted.items() if names.count(plain) > 1]:
+                    raise FormError(f"line {at + 1}: two columns are named {twice[0]}", "rename one of them")
+                return at, delimiter, cells
+            if (score := (len(wanted.keys() & set(names)), len(cells))) > best[:2]:
+                best = (*score, cells)
+    found = clean(", ".join(best[2]), 600)
+    if not wanted:
+        hint = "caretrace audit source NAME FILE proposes them for [log_sources.NAME] in config.toml"
+        raise HeaderError(f"this is neither FHIR nor ATNA, and the source has no columns for a table: {found}", hint)
+    missing = ", ".join(name for plain, name in wanted.items() if plain not in map(_plain_title, best[2]))
+    raise HeaderError(f"the header lacks {missing}; it has {found}", "correct the source's columns in config.toml")
+
+
+def _rows(lines: Iterator[str], delimiter: str, first: int, width: int) -> Iterator[tuple[int, list[str]]]:
+    """Yield each row with the number of its first line.
+
+    Many databases write quotation marks as they are. So a row spans several lines only if that gives a correct row.
+    """
+    ahead, number = list[str](), first
+    while line := ahead.pop(0) if ahead else next(lines, ""):
+        cells, count = line.rstrip("\r\n").split(delimiter), 1
+        if '"' in line:
+            ahead += islice(lines, _ROW_LINES_MAX - len(ahead))
+            for is_strict in (True, False):
+                given = [line, *ahead] if is_strict else [line]
+                reader = csv.reader(given, delimiter=delimiter, skipinitialspace=True, strict=is_strict)
+                try:
+                    quoted = next(reader)
+                except csv.Error:
+                    continue
+                is_whole = len(quoted) == width and (reader.line_num == 1 or len(cells) < width or line.count('"') % 2)
+                if is_whole or (reader.line_num == 1 and len(cells) != width):
+                    cells, count = quoted, reader.line_num
+                    break
+            del ahead[: count - 1]
+        yield number, cells
+        number += count
+
+
+def _has_all(cells: Sequence[str], places: _Places, required: Sequence[str]) -> bool:
+    """Tell whether a row has the required fields, although it begins like a comment."""
+    needed = [places[field][0] for field in required]
+    return all(at < len(cells) and any(each.isalnum() for each in cells[at]) for at in needed)
+
+
+def _cell_text(cell: str) -> str:
+    cell = cell.strip()
+    if cell.startswith(("=", '"', "'")) and (quoted := _QUOTED.fullmatch(cell)):
+        cell = quoted[1] or quoted[2] or quoted[3] or ""
+    return "" if cell.lower() in _EMPTY_CELLS else cell
+
+
+def _event_of_row(values: Mapping[str, str], titles: Mapping[str, str], source: LogSource) -> Event:
+    if is_no_number(values["patient"]):
+        return ABOUT_NOBODY
+    if is_spoiled(values["patient"]):
+        raise EventError(titles["patient"], "a spreadsheet has changed the number; import the original extract")
+    patient = number_of(values["patient"], source, titles["patient"])
+    time_ms, doubt = read_time(values["time"], source, titles["time"])
+    if not values["who"]:
+        raise EventError(titles["who"], "it does not say who has accessed the data")
+    stated, outcome = values.get("act", ""), values.get("outcome", "").casefold()
+    act = _act_of_word(stated) if stated else "read"
+    if not source.failed and outcome not in _OK | _FAILED:
+        raise EventError(titles["outcome"], "its meaning is unclear; set failed in this source's settings", outcome)
+    return Event(
+        patients=(patient,),
+        time_ms=time_ms,
+        who=values["who"],
+        name=values.get("name", ""),
+        role=values.get("role", ""),
+        act=act,
+        what=": ".join(filter(None, (stated if act == "other" else "", values.get("what")))),
+        purpose=values.get("purpose", ""),
+        is_ok=outcome not in (map(str.casefold, source.failed) if source.failed else _FAILED),
+        doubt=doubt,
+    )
+
+
+def _act_of_word(stated: str) -> str:
+    """Return the act that a word means, or ``other`` unless exactly one fits."""
+    words = re.findall(r"[^\W_]+", stated.casefold())
+    acts = [act for act, starts in _ACT_PATTERNS if any(map(starts.match, words))]
+    return ACTS.get(stated.upper()) or (acts[0] if len(acts) == 1 else "other")
+
+
+# --- The officer's tables of staff, patients and encounters -----------------------------------------------------------
+# Their columns may have the usual English or German names.
+
+
+_NUMBER = "mrn,patient mrn,pat mrn id,medical record number,patient number,patient no,patient id,pat id,pid,patient"
+_NUMBER += ",patientennummer,patienten nr,patienten id,pat nr"
+_OWN_NUMBER = f"{_NUMBER},employee mrn"
+_PERSON = {
+    "given": "given,given name,given names,first name,forename,first,vorname,vornamen",
+    "family": "family,family name,last name,surname,last,nachname,familienname",
+    "name": "name,full name,patient name,pat name,employee name",
+    "born": "born,birth date,date of birth,dob,geburtsdatum,geb datum,geboren",
+    "street": "street,street address,address line 1,address 1,address,home address,strasse,str,anschrift,adresse",
+    "house": "house,house number,house no,hausnummer,haus nr",
+    "postcode": "postcode,postal code,zip,zip code,plz,postleitzahl",
+    "town": "town,city,ort,wohnort,stadt",
+}
+_DEPARTMENT = "department,dept,department name,department id,ward,unit,abteilung,fachabteilung,station"
+_DEPARTMENT += ",home department,nursing unit,nurse unit,organisationseinheit"
+_USER = "user id,user,user name,login,account,benutzer,benutzername,kennung"
+_USER += ",sam account name,user principal name"  # Active Directory
+_STAFF_NUMBER = "staff id,employee id,employee number,personalnummer,personal nr"
+_ENCOUNTER = {
+    "patient": _NUMBER,
+    "start": "start,start date,admitted,admission,admission date,admit date,from,contact date,date,aufnahme"
+    ",aufnahmedatum,beginn,von,datum,admission date time,start date time",
+    "end": "end,end date,stop,discharged,discharge,discharge date,until,to,entlassung,entlassdatum,entlassungsdatum"
+    ",ende,bis,discharge date time,end date time",
+    "department": _DEPARTMENT,
+    "staff": f"staff,{_USER},{_STAFF_NUMBER},provider id,provider,attending,practitioner,behandler",
+}
+LOG_TITLES = {
+    "date": "access date,event date,date,datum",
+    "time": "access time,access instant,event time,event date time,event dt tm,timestamp,time stamp,date time,time"
+    ",zeitpunkt,zeitstempel,zugriffszeit,uhrzeit,zeit",
+    "patient": _NUMBER,
+    "who": f"system login,login,login name,user id,benutzer id,benutzerkennung,kennung,{_STAFF_NUMBER},{_USER}",
+    "name": "user name,user full name,employee name,staff name,mitarbeiter,mitarbeitername",
+    "role": "role,user role,job title,position,rolle,berufsgruppe",
+    "act": "action,access action,access type,operation,aktion,zugriffsart",
+    "what": "metric name,event name,event,activity,module,resource,document type,modul,ereignis,dokumenttyp",
+    "purpose": "purpose,purpose of use,zweck",
+    "outcome": "outcome,result,ergebnis",
+}
+"""The usual titles in a table of accesses. A plain "name" may be the patient's, and a comment may name anybody."""
+_SPREADSHEET_DAY = re.compile(r"[0-9]{5}")
+_HAS_CLOCK = re.compile(r".*[0-9][:hT][0-9].*|[0-9]{10,}|[0-9]{5}[.,][0-9]{5,}")
+
+Cells = Mapping[str, str]
+TableRow = Employee | ListedPatient | Encounter
+
+
+class Kind(NamedTuple):
+    """A kind of table: the possible titles of each field, the required fields, and how a row is read.
+
+    The table also needs a column for one of the fields in ``one_of``. ``without`` says what a missing one changes.
+    """
+
+    titles: Mapping[str, str]
+    required: tuple[str, ...]
+    one_of: tuple[str, ...]
+    read: Callable[[Cells, LogSource, date], TableRow]
+    without: Mapping[str, str]
+
+
+def _employee(values: Cells, source: LogSource, today: date) -> Employee:
+    patient = _number(values, "patient", source) if values.get("patient") else ""
+    departments = tuple(filter(None, map(clean, re.split(r"[;|]", values.get("department", "")))))
+    return Employee(clean(_filled(values, "id")), _person(values, source, today), departments, patient)
+
+
+def _listed_patient(values: Cells, source: LogSource, today: date) -> ListedPatient:
+    number, person = _number(values, "number", source), _person(values, source, today)
+    if not person.name or "|" not in number:
+        raise EventError("name", "the row needs the hospital's number and a name")
+    return ListedPatient(number, person)
+
+
+def _encounter(values: Cells, source: LogSource, _: date) -> Encounter:
+    department, who = clean(values.get("department", "")), clean(values.get("staff", ""))
+    if not (department or who):
+        raise EventError("department", "the row names neither a department nor a member of staff")
+    start_ms, end = _time(_filled(values, "start"), source, "start", "00:00"), values.get("end")
+    # A table without ends lists visits. Some systems end an open stay in the year 4000 or 9999.
+    is_open = end is not None and (not end or re.search(r"(?<![0-9.,])(?:2999|4000|9999)|[./](?:4000|9999)$", end))
+    end_ms = None if is_open else _time(end or values["start"], source, "end", "23:59:59")
+    if end_ms is not None and end_ms < start_ms:
+        raise EventError("end", "it is before the start")
+    return Encounter(_number(values, "patient", source), start_ms, end_ms, department, who)
+
+
+def _filled(values: Cells, field: str) -> str:
+    if not values[field]:
+        raise EventError(field, "it is empty")
+    if field != "start" and is_spoiled(values[field]):
+        raise EventError(field, "a spreadsheet has changed the number; import the original extract")
+    return values[field]
+
+
+def _number(values: Cells, field: str, source: LogSource) -> str:
+    return number_of(_filled(values, field), source, field)
+
+
+def _time(text: str, source: LogSource, field: str, clock: str) -> int:
+    if _SPREADSHEET_DAY.fullmatch(text):
+        text = _spreadsheet_day(text)
+    elif re.fullmatch(r"[0-9]{5}[.,][0-9]+", text):
+        text += "0000"  # An access needs its seconds, but a stay may have a rounded time.
+    return read_time(text if _HAS_CLOCK.fullmatch(text) else f"{text} {clock}", source, field)[0]
+
+
+def _spreadsheet_day(text: str) -> str:
+    return date.fromordinal(date(1899, 12, 30).toordinal() + int(text)).isoformat()
+
+
+def _person(values: Cells, source: LogSource, today: date) -> Demographics:
+    given, family, name, street, house, postcode, town = (
+        clean(values.get(each, "")) for each in ("given", "family", "name", "street", "house", "postcode", "town")
+    )
+    # Beside a column of given names, "Name" is the family name.
+    person = Demographics(given, family or name) if given or family else split_name(name)
+    address = ", ".join(filter(None, (f"{street} {house}".strip(), f"{postcode} {town}".strip())))
+    return Demographics(person.given, person.family, _born(values.get("born", ""), source, today), clean(address))
+
+
+def _born(text: str, source: LogSource, today: date) -> str:
+    if not text:
+        return ""
+    day = re.sub(r"[ T][0-9]{1,2}:[0-9]{2}.*", "", _spreadsheet_day(text) if _SPREADSHEET_DAY.fullmatch(text) else text)
+    days = birth_dates(day, today)
+    if len(days) == 2 and days[0][:4] == days[1][:4] and source.date_order in ("dmy", "mdy"):
+        return days[source.date_order == "mdy"]
+    if len(days) != 1:
+        unclear = "it has several meanings; write the year in full, and give --date-order"
+        raise EventError("born", unclear if days else "this is not a possible birth date")
+    return days[0]
+
+
+KINDS = {
+    "staff": Kind(
+        {"id": f"{_USER},{_STAFF_NUMBER},id", **_PERSON, "department": _DEPARTMENT, "patient": _OWN_NUMBER},
+        ("id",),
+        ("family", "name", "department"),
+        _employee,
+        {"department": "no department's encounters explain a look"},
+    ),
+    "patients": Kind(
+        {"number": f"{_NUMBER},number,nummer,id", **_PERSON}, ("number",), ("family", "name"), _listed_patient, {}
+    ),
+    "encounters": Kind(
+        _ENCOUNTER,
+        ("patient", "start"),
+        ("department", "staff"),
+        _encounter,
+        {"end": "each row counts as a visit of one day"},
+    ),
+}

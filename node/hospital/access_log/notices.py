@@ -1,0 +1,58 @@
+"""Writes lines into a patient's list about other files: reads in a wrong one, and one that may be theirs.
+
+They have the form of an office's look, so that programs of 0.5.0 and 0.6.0 show and verify them.
+"""
+
+from collections.abc import Iterator, Sequence
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.access import AccessServed
+from caretrace.protocol.block import single_events
+from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.entries import MISFILED_READ, OFFICES_SOURCE, OTHER_FILE, Access, Line
+from node.hospital.member.context import MemberContext
+from node.hospital.people.staff import Staff
+from node.ledger.contracts.entries import PEOPLE, Practitioner
+from node.ledger.views.trail import outcomes_of
+
+
+class FileNotices:
+    """Adds such lines to this member's own log. Its methods block, and raise ``LogError`` if they store nothing."""
+
+    def __init__(self, context: MemberContext, own_log: OwnLog, staff: Staff) -> None:
+        """Take names from ``staff``."""
+        self._context = context
+        self._own_log = own_log
+        self._staff = staff
+
+    def of_namesake(self, patient: bytes, member: str) -> None:
+        """Tell a patient that a member has a file without a key that fits their name and birth date."""
+        name, what = self._staff.of(member).hospital or member, "name on a file without a key, which may be yours"
+        self._add(patient, [(_line(self._context.wall_ms(), member, name, OTHER_FILE, what, ""), "")])
+
+    def of_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
+        """Tell a patient of each read of a record of theirs in another patient's file. A repetition adds nothing."""
+        self._add(patient, [each for version in versions for each in self._reads(version)])
+
+    def _reads(self, record: bytes) -> Iterator[tuple[Line, str]]:
+        """Yield a line for each time that a record was served, with the reader's role."""
+        ledger, what = self._context.ledger, "record, while it was in another file"
+        after = ledger.history_from + 1 if ledger.history_from > 1 else 0
+        for _, _, time_ms, outcome in outcomes_of(ledger, record, ledger.head.height, after=after):
+            for event in single_events(outcome):
+                if isinstance(event, AccessServed) and event.record == record:
+                    reader, name, role = PEOPLE.get(ledger.state, event.requester), "a user of that file", ""
+                    if isinstance(reader, Practitioner):
+                        name = self._staff.name_of(event.requester, event.member) or f"staff of {event.member}"
+                        role = reader.role
+                    yield _line(time_ms, encode_did(event.requester), name, MISFILED_READ, what, event.purpose), role
+
+    def _add(self, patient: bytes, lines: Sequence[tuple[Line, str]]) -> None:
+        accesses = [Access(encode_did(patient), line, role) for line, role in lines]
+        self._own_log.take(accesses, self._context.wall_ms(), is_delivery=False)
+
+
+def _line(time_ms: int, who: str, name: str, act: str, what: str, purpose: str) -> Line:
+    return Line(
+        time_ms=time_ms, who=who, name=name, act=act, what=what, purpose=purpose, outcome="ok", source=OFFICES_SOURCE
+    )

@@ -1,0 +1,685 @@
+"""Answers the privacy officer's questions, and signs their reviews. Everything here blocks on the disk."""
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from hashlib import sha256
+from secrets import token_hex
+from threading import Lock
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from caretrace.answers.officer import KnownPatient
+from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.operations.officer import Judgement
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.receipt import Proven
+from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from node.formats.fhir.patient_matching import Demographics, distance, number_to_show, plain_words
+from node.hospital.access_log.anomaly_rules import (
+    POINTS,
+    Account,
+    Directory,
+    Scope,
+    Staffer,
+    Traits,
+    Treatment,
+    gaps_of,
+    is_explained,
+    is_in_care,
+    plain_id,
+    reasons_of,
+    split_name,
+    traits_in,
+    treatments_by,
+)
+from node.hospital.access_log.cases import Case, Contact, Service, Tie, find_cases
+from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.days import Zone, day_of, is_night
+from node.hospital.access_log.entries import (
+    LIST,
+    OFFICES_SOURCE,
+    OWN_SOURCE,
+    PROGRAM,
+    Line,
+    LogMismatchError,
+    check_log,
+    is_of_source,
+    line_id,
+)
+from node.hospital.access_log.store import NOTES, REVIEWS, AccessRow, EncounterState, StoredLine, Visit, fold_visits
+from node.hospital.member.custodian import Custodian
+from node.hospital.people.patient_index import PatientNames
+from node.hospital.people.staff import Staff
+from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, RECORDS, Practitioner
+from node.ledger.views.trail import Viewer, audit_for, seen_parts, show_outcome
+from storage.ledger import Ledger
+
+T = TypeVar("T")
+
+
+# --- Questions --------------------------------------------------------------------------------------------------------
+# All methods block on the disk.
+
+
+FOUND_MAX = 50
+_NAME_WORDS_MAX = 6
+_RESOURCE = re.compile(r"(?:\S*/)??([A-Z][a-z][A-Za-z]+)(?:/[^/\s]*[0-9][^/\s]*(?:/_history/\S*)?|\?\S*)")
+_TRANSACTION = re.compile(r"[0-9a-f]{12,64}")
+_ON_LEDGER = {"read": "", "emergency": "", "list-records": "list of records"}
+
+
+class Patient(NamedTuple):
+    """A patient as the hospital knows them. ``ids`` has the DID, if any, and all numbers; none if forgotten."""
+
+    ids: tuple[str, ...]
+    person: Demographics
+
+    @property
+    def shown(self) -> KnownPatient:
+        """The patient in an answer."""
+        numbers = sorted((each for each in self.ids if "|" in each), key=lambda each: each.startswith("|"))
+        did = next((each for each in self.ids if "|" not in each), None)
+        return KnownPatient(
+            id=next(iter(self.ids), None),
+            did=did,
+            numbers=numbers,
+            number=number_to_show(numbers).rpartition("|")[2] if numbers else None,
+            name=self.person.name or None,
+            birth_date=self.person.birth_date or None,
+            address=self.person.address or None,
+        )
+
+
+class Look(NamedTuple):
+    """A visit, with what is compared of it. ``number`` is the patient's in the log.
+
+    ``reasons`` put it on the list of unusual accesses. ``stays`` name their departments as the table of staff does.
+    """
+
+    number: int
+    patient: Patient
+    stays: Sequence[Treatment]
+    visit: Visit
+    contact: Contact
+    reasons: tuple[str, ...]
+
+    @property
+    def id(self) -> str:
+        """The name of this look in lists and reviews. It changes if a later access joins the visit."""
+        return sha256(f"{self.number} {self.visit.last_ms} {self.visit.account.key}".encode()).hexdigest()[:10]
+
+
+class OpenCase(NamedTuple):
+    """A case with its looks, the oldest first. Their reasons are those of the case."""
+
+    case: Case
+    looks: Sequence[Look]
+
+    @property
+    def id(self) -> str:
+        """The name of this case. It changes with its looks, so that no verdict covers one that nobody has seen."""
+        return "c" + sha256(" ".join(each.id for each in self.looks).encode()).hexdigest()[:9]
+
+
+@dataclass
+class Tally:
+    """What a search for unusual accesses has seen. ``gaps`` counts the visits for which some data was missing."""
+
+    visits: int = 0
+    explained: int = 0
+    unusual: int = 0
+    reasons: Counter[str] = field(default_factory=Counter)
+    gaps: Counter[str] = field(default_factory=Counter)
+
+
+@dataclass(slots=True, kw_only=True)
+class AffectedPatient:
+    """A patient whose data was reached. ``is_explained`` says whether treatments explain it all; None if unknown."""
+
+    patient: Patient
+    first_ms: int
+    last_ms: int
+    is_explained: bool | None
+    accesses: int = 0
+    acts: set[str] = field(default_factory=set)
+    kinds: set[str] = field(default_factory=set)
+
+    def add(self, visit: Visit) -> None:
+        """Count a visit's successful accesses."""
+        self.first_ms, self.last_ms = min(self.first_ms, visit.first_ms), max(self.last_ms, visit.last_ms)
+        self.accesses += visit.count - visit.failed
+        self.acts |= visit.acts
+        self.kinds |= visit.whats - {""}
+
+
+class Inquiry:
+    """Answers the questions of one member's officers from its own log, its tables, and the ledger."""
+
+    def __init__(self, member: str, log: OwnLog, names: PatientNames, staff: Staff, ledger: Ledger, zone: Zone) -> None:
+        """Use a node's parts. Days are those of the hospital's ``zone``."""
+        self._zone = zone
+        self._member = member
+        self._log = log
+        self._names = names
+        self._staff = staff
+        self._ledger = ledger
+
+    @property
+    def additions(self) -> int:
+        """A number that changes when lines, rows of tables or names arrive."""
+        return self._log.additions + self._names.additions
+
+    @property
+    def removals(self) -> int:
+        """A number that changes when a patient is forgotten, or a line is marked or deleted."""
+        return self._log.removals + self._names.removals
+
+    def patient(self, patient: str) -> Patient:
+        """Return who has a DID or a hospital number."""
+        if not patient:
+            return Patient((), Demographics())
+        found = self._names.by_number(patient) if "|" in patient else self._names.by_did(parse_did(patient))
+        if found is None:
+            return Patient((patient,), Demographics())
+        return Patient((*([encode_did(found.did)] if found.did else ()), *found.numbers), found.person)
+
+    def find_patients(self, text: str, birth_dates: Collection[str]) -> list[Patient]:
+        """Return the patients with a complaint's number, a hospital number, a DID, a transaction or a name."""
+        complaint = self._log.complaint(text)
+        ids = [complaint[0]] if complaint else []
+        ids += [each.number for each in self._names.by_typed_number(text)] + self._log.ids_like(text)
+        ids += [text] if is_did(text) and PEOPLE.get(self._ledger.state, parse_did(text)) else []
+        ids += self._patients_in(text.replace(" ", "").lower())
+        words = plain_words(text)[:_NAME_WORDS_MAX]
+        named = [each for word in {*words} for each in self._names.by_family_word(word)]
+        named += [each for day in birth_dates for each in self._names.by_birth_date(day)]
+        ranked = [
+            (wrong, each.person.name, each.number)
+            for each in named
+            if (not birth_dates or each.person.birth_date in birth_dates)
+            and (wrong := distance(text, each.person)) is not None
+        ]
+        ids += [number for *_, number in sorted({*ranked})[: FOUND_MAX + 1]]
+        return list({each.ids[0]: each for each in map(self.patient, ids)}.values())
+
+    def _patients_in(self, number: str) -> list[str]:
+        """Return the patients of a transaction that concerns this member. Their page shows its first digits."""
+        ledger, patients = self._ledger, list[str]()
+        for tx_id in ledger.transactions_matching(number, FOUND_MAX) if _TRANSACTION.fullmatch(number) else ():
+            if place := ledger.locate(tx_id):
+                seen = seen_parts(Viewer(self._member), ledger, *place, ledger.outcome(*place))
+                lines = (line for part in seen for line in show_outcome(ledger, *place, 0, part))
+                patients += [line.patient for line in lines if line.patient]
+        return patients
+
+    def accounts(self) -> list[Account]:
+        """Return everybody who has a line in the log, and the practitioners on this member's staff list."""
+        names = {plain_id(each.id): each.person.name for each in self._log.employees()}
+        logged = self._log.staff()
+        dids = [did for did, _ in self._staff.of(self._member).names]
+        dids += [parse_did(each.id) for each in logged if each.source == OWN_SOURCE and is_did(each.id)]
+        return [
+            *(
+                Account(each.id, each.source, each.name or names.get(plain_id(each.id), ""), each.role)
+                for each in logged
+                if each.source != OWN_SOURCE
+            ),
+            *filter(None, map(self._practitioner, dict.fromkeys(dids))),
+        ]
+
+    def _practitioner(self, did: bytes) -> Account | None:
+        found = PEOPLE.get(self._ledger.state, did)
+        if not isinstance(found, Practitioner):
+            return None
+        return Account(encode_did(did), OWN_SOURCE, self._staff.name_of(did, found.member) or "", found.role)
+
+    def account(self, key: str, known: Sequence[Account]) -> Account | None:
+        """Return an account by its key. A practitioner of any hospital has one."""
+        did = key.removesuffix(f"@{OWN_SOURCE}")
+        return self._practitioner(parse_did(did)) if is_did(did) else next((a for a in known if a.key == key), None)
+
+    def find_accounts(self, text: str) -> list[Account]:
+        """Return the accounts with an id or a name, and those of the same name. A key finds only its account."""
+        known, words = self.accounts(), _name_words(text)
+        exact = self.account(text, known)
+        if exact and exact.key == text:
+            return [exact]
+        found = [exact] if exact else [each for each in known if plain_id(each.id) == plain_id(text)]
+        names = {_name_words(each.name) for each in found} - {frozenset()}
+        others = (
+            each for each in known if (own := _name_words(each.name)) in names or (not found and words and words <= own)
+        )
+        return list(dict.fromkeys([*found, *others]))
+
+    def unusual(self, scope: Scope, tally: Tally) -> Iterator[Look]:
+        """Yield the visits in the hospital's own systems that no treatment explains, and that have a reason."""
+        return (each for each in self._looks(scope, tally, with_treated=False) if each.reasons)
+
+    def cases(self, scope: Scope, tally: Tally) -> tuple[list[OpenCase], list[Service]]:
+        """Return the cases among the visits in the hospital's own systems, and the service departments."""
+        looks = list(self._looks(scope, tally, with_treated=True))
+        cases, services = find_cases([each.contact for each in looks])
+        listed = ((case, [looks[at]._replace(reasons=why) for at, why in case.looks.items()]) for case in cases)
+        return [OpenCase(case, sorted(own, key=_by_time)) for case, own in listed], services
+
+    def _looks(self, scope: Scope, tally: Tally, *, with_treated: bool) -> Iterator[Look]:
+        comparison = _Comparison(Directory(self._log.employees()), self._log.encounter_state(), self._zone, tally)
+        directory = comparison.directory
+        with self._log.reading(scope) as reader:
+            for number, patient_id, rows in reader.patients(
+                lambda who: who.source != OWN_SOURCE and who.role != PROGRAM
+            ):
+                visits = fold_visits((row for row in rows if row[4] != LIST), self._zone)
+                tally.visits += len(visits)
+                if not patient_id:
+                    tally.gaps["forgotten"] += len(visits)
+                    continue
+                treatments = reader.treatments([patient_id])
+                # Most visits end here, before the patient's name is read from its sealed rows.
+                left = visits if with_treated else _unexplained(visits, directory, treatments)
+                tally.explained += len(visits) - len(left)
+                if left:
+                    patient = self.patient(patient_id)
+                    treatments += reader.treatments(each for each in patient.ids if each != patient_id)
+                    yield from comparison.looks(number, patient, treatments, left)
+        tally.gaps = +tally.gaps
+
+    def visits(self, accounts: Sequence[Account], scope: Scope) -> Iterator[tuple[str, list[Visit]]]:
+        """Yield what some accounts did in a period, by patient id: in the hospital's systems, and through CareTrace.
+
+        Raises:
+            HistoryError: this node lacks blocks of the period.
+        """
+        known = {each.key: each for each in accounts}
+        on_ledger = defaultdict[str, list[AccessRow]](list)
+        for account in (each for each in accounts if each.source == OWN_SOURCE):
+            for patient, row in self._reads(account, scope):
+                on_ledger[patient].append(row)
+        with self._log.reading(scope) as reader:
+            for _, patient, rows in reader.patients(lambda each: each.key in known):
+                own = [
+                    (n, time, known[who.key], act, self._kind(who, what), ok) for n, time, who, act, what, ok in rows
+                ]
+                yield patient, fold_visits(own + on_ledger.pop(patient, []), self._zone)
+        yield from ((patient, fold_visits(rows, self._zone)) for patient, rows in on_ledger.items())
+
+    def _reads(self, account: Account, scope: Scope) -> Iterator[tuple[str, AccessRow]]:
+        ledger, until_ms = self._ledger, None if scope.until_ms is None else scope.until_ms - 1
+        trail = (Viewer(self._member), ledger, parse_did(account.id), ledger.head.header.height)
+        for height, line in audit_for(*trail, from_ms=scope.from_ms, until_ms=until_ms):
+            if not line or line.actor != account.id or line.action not in _ON_LEDGER or not line.patient:
+                continue
+            act, is_ok = line.action, line.outcome == "ok"
+            if act != "read" or line.served or not is_ok:
+                what = _ON_LEDGER[act] or line.category or ""
+                yield line.patient, (0, ledger.header(height).time_ms, account, act, what, is_ok)
+
+    def _kind(self, account: Account, what: str) -> str:
+        if account.source != OWN_SOURCE:
+            return kind_of(what)
+        record = RECORDS.get(self._ledger.state, IdKind.RECORD.parse(what.partition(" ")[0]))
+        return record.category if record else ""
+
+    def affected(self, accounts: Sequence[Account], scope: Scope, most: int) -> tuple[list[AffectedPatient], int]:
+        """Return whose data some accounts have reached, by family name, and the number of their failed attempts.
+
+        It stops after one patient more than ``most``.
+        """
+        directory, has_encounters = Directory(self._log.employees()), self._log.encounter_state() is not None
+        found, failed = dict[object, AffectedPatient](), 0
+        with self._log.reading(scope) as reader:
+            for patient_id, visits in self.visits(accounts, scope):
+                failed += sum(each.failed for each in visits)
+                # An emergency alone shows nothing.
+                if not (reached := [each for each in visits if each.whats and each.acts != {"emergency"}]):
+                    continue
+                patient, first_ms = self.patient(patient_id), reached[0].first_ms
+                new = AffectedPatient(
+                    patient=patient, first_ms=first_ms, last_ms=first_ms, is_explained=has_encounters or None
+                )
+                affected = found.setdefault(patient.ids[0] if patient.ids else len(found), new)
+                for visit in reached:
+                    affected.add(visit)
+                if has_encounters and _unexplained(reached, directory, reader.treatments(patient.ids)):
+                    affected.is_explained = False
+                if len(found) > most:
+                    break
+        return sorted(found.values(), key=lambda each: _by_name(each.patient)), failed
+
+
+def _by_name(patient: Patient) -> tuple[object, ...]:
+    return not patient.person.name, plain_words(patient.person.family), patient.person.given, patient.ids
+
+
+def kind_of(what: str) -> str:
+    """Return the kind of data that a line names: ``Observation`` for ``Observation/5``."""
+    found = _RESOURCE.fullmatch(what)
+    return found[1] if found else what
+
+
+def points_of(look: Look) -> int:
+    """Return how unusual a look is."""
+    return sum(POINTS[each] for each in look.reasons)
+
+
+def _by_time(look: Look) -> tuple[int, str]:
+    return look.visit.first_ms, look.id
+
+
+def _unexplained(visits: list[Visit], directory: Directory, treatments: Sequence[Treatment]) -> list[Visit]:
+    return [each for each in visits if not _is_treated(each, directory.staffer(each.account), treatments)]
+
+
+def _is_treated(visit: Visit, staffer: Staffer, treatments: Sequence[Treatment]) -> bool:
+    return all(is_explained(staffer, time_ms, treatments) for time_ms in {visit.first_ms, visit.last_ms})
+
+
+class _Comparison:
+    """Compares visits with the tables of staff and encounters, and counts what was missing for that."""
+
+    def __init__(self, directory: Directory, encounters: EncounterState | None, zone: Zone, tally: Tally) -> None:
+        self.directory = directory
+        self._encounters = encounters
+        self._zone = zone
+        self._tally = tally
+        self._group = cache(directory.group)
+
+    def looks(self, number: int, patient: Patient, stays: list[Treatment], visits: list[Visit]) -> Iterator[Look]:
+        """Yield the look for each visit to one patient."""
+        directory, tally, traits = self.directory, self._tally, traits_in(patient.person)
+        employee = directory.employee(traits, patient.ids)
+        shown = [each._replace(department=directory.title(each.department)) for each in stays]
+        for visit in visits:
+            staffer = directory.staffer(visit.account)
+            tie = self._tie(visit, staffer, traits, stays)
+            kinship = tuple(reasons_of(staffer, traits, patient.ids, is_employed=employee is not None))
+            reasons = () if tie == Tie.TREATS else kinship if tie == Tie.UNKNOWN else (*kinship, "no-treatment")
+            tally.explained += tie == Tie.TREATS
+            if reasons:
+                tally.unusual += 1
+                tally.reasons.update(reasons)
+            is_team = employee and "colleague" in kinship and employee.departments & staffer.departments
+            contact = Contact(
+                staffer=staffer,
+                group=self._group(visit.account),
+                role=visit.account.role,
+                patient=patient.ids[0],
+                traits=traits,
+                tie=tie,
+                kinship=(*kinship, "team") if is_team else kinship,
+                day=day_of(visit.first_ms, self._zone),
+                is_night=is_night(visit.first_ms, self._zone),
+                accesses=visit.count,
+                is_unlisted=not staffer.is_listed and is_of_source(visit.account.source),
+            )
+            yield Look(number, patient, shown, visit, contact, reasons)
+
+    def _tie(self, visit: Visit, staffer: Staffer, patient: Traits, stays: Sequence[Treatment]) -> Tie:
+        """Return what connects somebody with a patient, and count what is missing to compare them."""
+        tie, gaps, encounters = Tie.UNKNOWN, gaps_of(staffer, patient), self._encounters
+        if _is_treated(visit, staffer, stays):
+            tie = Tie.TREATS
+        elif visit.account.source.endswith(OFFICES_SOURCE):
+            gaps = []  # Offices treat nobody, and their logins are rarely in the table of staff.
+        elif encounters is None:
+            gaps.append("no-encounters")
+        elif not (staffer.departments or encounters.name_staff):
+            gaps.append("staff-department")
+        else:
+            tie = Tie.OTHER_DEPARTMENT if is_in_care(visit.first_ms, stays) else Tie.NO_STAY
+            tie = Tie.TREATS_AT_ANOTHER_TIME if treatments_by(staffer, stays) else tie
+            gaps += ["encounters-old"] if visit.first_ms > encounters.imported_ms else []
+        for gap in gaps:
+            self._tally.gaps["no-staff" if gap == "staff-unknown" and self.directory.is_empty else gap] += 1
+        return tie
+
+
+def _name_words(name: str) -> frozenset[str]:
+    return frozenset(plain_words(split_name(name).name))
+
+
+# --- Reviews ----------------------------------------------------------------------------------------------------------
+# Reviews, and the notes of an officer's own looks, are lines of the hospital's own log. So the next seal covers them.
+# The member's service key signs a review, and each review has the digest of the one before. A review has only salted
+# digests of its verdicts: they can be deleted when a patient is forgotten, and the review stays valid.
+
+_REVIEWS_MAX = 1_000_000
+_LISTS_SEARCHED = 2000
+
+
+class Officer(msgspec.Struct, frozen=True):
+    """Who acts. Unless they have logged in at the hospital, the operator's socket has only stated the name."""
+
+    id: str
+    name: str
+    logged_in: bool
+
+    def has(self, account: Account) -> bool:
+        """Tell whether an account has this person's id or name."""
+        words = _name_words(self.name)
+        return plain_id(account.id) == plain_id(self.id) or (bool(words) and words == _name_words(account.name))
+
+
+class Note(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What an officer has looked at. ``patients`` are numbers in the log, so the note names no forgotten patient."""
+
+    officer: Officer
+    patients: tuple[int, ...] = ()
+    accounts: tuple[str, ...] = ()
+    scope: Scope | None = None
+    listed: int = 0
+    gaps: dict[str, int] = {}
+
+
+class Finding(msgspec.Struct, frozen=True, kw_only=True):
+    """A verdict, with the look as the list showed it."""
+
+    judged: Judgement
+    account: Account
+    first_ms: int
+    last_ms: int
+    count: int
+    reasons: tuple[str, ...]
+    salt: str = msgspec.field(default_factory=token_hex)
+
+
+class Review(msgspec.Struct, frozen=True, kw_only=True):
+    """What is signed.
+
+    Attributes:
+        list_id, listed_ms, listed, gaps: the list's id and time, its number of looks, and what was not checked.
+        newest_ms: the time of the newest line in the log.
+        findings: for each verdict the id of the look, the patient's number in the log, and the digest.
+    """
+
+    number: int
+    time_ms: int
+    officer: Officer
+    note: str
+    scope: Scope
+    list_id: str
+    listed_ms: int
+    listed: int
+    gaps: dict[str, int]
+    newest_ms: int
+    findings: tuple[tuple[str, int, str], ...]
+    previous: str
+    key: str
+
+
+class LoggedReview(NamedTuple):
+    """A review as the log has it. ``review`` is None if its line cannot be read."""
+
+    review: Review | None
+    stored: StoredLine
+
+    @property
+    def digest(self) -> str:
+        """The digest that the next review has, and that the officer may keep elsewhere."""
+        return sha256(self.stored.line.what.encode()).hexdigest()
+
+
+class Reviews:
+    """The reviews and notes of one member."""
+
+    def __init__(self, log: OwnLog, custodian: Custodian, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
+        """Sign as ``custodian``."""
+        self._log = log
+        self._custodian = custodian
+        self._ledger = ledger
+        self._wall_ms = wall_ms
+        self._signing = Lock()
+
+    def note(self, act: str, note: Note) -> str:
+        """Store an officer's look before it is answered. Return its id."""
+        now_ms, who = self._wall_ms(), note.officer
+        line = Line(
+            time_ms=now_ms,
+            who=who.id,
+            name=who.name,
+            act=act,
+            what=msgspec.json.encode(note).decode(),
+            purpose=token_hex(8),
+            outcome="ok",
+            source=OWN_SOURCE,
+        )
+        self._log.add([(NOTES, line)], now_ms)
+        return line_id(line)
+
+    def notes(self, from_ms: int, until_ms: int, limit: int) -> list[tuple[Line, Note | None]]:
+        """Return the notes of a period, the newest first; None for one that cannot be read."""
+        page = self._log.lines_of([NOTES], from_ms=from_ms, until_ms=until_ms, limit=limit)
+        return [(each.line, _decoded(each.line.what, Note)) for each in page.lines]
+
+    def find_list(self, officer: Officer, wanted: str) -> tuple[Line, Note] | None:
+        """Return the note of a list of unusual accesses that this officer has seen: by its id, or else the newest."""
+        for line, note in self.notes(0, self._wall_ms() + 1, _LISTS_SEARCHED):
+            if not note or line.act not in ("unusual", "cases") or wanted not in ("", line_id(line)):
+                continue
+            # The pages of caretrace web know no name until somebody signs, so there the list's id is enough.
+            is_same = note.officer.id == officer.id or (bool(wanted) and not officer.logged_in)
+            if is_same and note.officer.logged_in == officer.logged_in:
+                return line, note
+        return None
+
+    def all(self) -> list[LoggedReview]:
+        """Return the reviews, the oldest first."""
+        page = self._log.lines_of([REVIEWS], limit=_REVIEWS_MAX)
+        return [LoggedReview(_decoded(each.line.what, Review), each) for each in reversed(page.lines)]
+
+    def finding(self, digest: str) -> Finding | None:
+        """Return a verdict of a review; None unless the log has it as it was signed."""
+        content = self._log.finding(digest)
+        return _decoded(content, Finding) if content and sha256(content).hexdigest() == digest else None
+
+    def sign(
+        self, officer: Officer, text: str, seen: tuple[Line, Note], found: Sequence[tuple[int, Finding]]
+    ) -> LoggedReview:
+        """Sign a review of a list, with each verdict's patient. The same review, sent again, is not signed twice."""
+        (listed, note), contents = seen, [(patient, msgspec.json.encode(each)) for patient, each in found]
+        assert note.scope, "the note of a list has its scope"
+        digests = [sha256(content).hexdigest() for _, content in contents]
+        with self._signing:
+            before, now_ms, period = self.all(), self._wall_ms(), self._log.ehr_period()
+            last = before[-1].review if before else None
+            if last and (last.list_id, last.officer, last.note, last.scope) == (
+                line_id(listed),
+                officer,
+                text,
+                note.scope,
+            ):
+                earlier = (self.finding(digest) for _, _, digest in last.findings)
+                if [each and each.judged for each in earlier] == [each.judged for _, each in found]:
+                    return before[-1]
+            review = Review(
+                number=last.number + 1 if last else len(before) + 1,
+                time_ms=max(now_ms, before[-1].stored.line.time_ms + 1 if before else 0),
+                officer=officer,
+                note=text,
+                scope=note.scope,
+                list_id=line_id(listed),
+                listed_ms=listed.time_ms,
+                listed=note.listed,
+                gaps=note.gaps,
+                newest_ms=min(period[1] if period else now_ms, listed.time_ms),
+                findings=tuple((f.judged.look, p, digest) for (p, f), digest in zip(found, digests, strict=True)),
+                previous=before[-1].digest if before else "",
+                key=self._custodian.service_key.hex(),
+            )
+            what = msgspec.json.encode(review).decode()
+            signature = sign(self._custodian.service_seed, self._preimage(what)).hex()
+            self._log.keep_findings(dict(zip(digests, contents, strict=True)), now_ms)
+            line = Line(
+                time_ms=review.time_ms,
+                who=officer.id,
+                name=officer.name,
+                act="review",
+                what=what,
+                purpose=signature,
+                outcome="ok",
+                source=OWN_SOURCE,
+            )
+            self._log.add([(REVIEWS, line)], now_ms)
+            return self.all()[-1]
+
+    def _preimage(self, what: str) -> bytes:
+        return f"CARETRACE/review/1 {self._custodian.chain_id.hex()} {self._custodian.member} {what}".encode()
+
+    def problems(self, signed: LoggedReview, before: LoggedReview | None) -> list[str]:
+        """Check a review's signature, its link to the one before, and its verdicts. Return what is wrong, as codes."""
+        if (review := signed.review) is None:
+            return ["signature"]
+        problems = [] if self._is_signed(review, signed.stored.line) else ["signature"]
+        if review.previous != (before.digest if before else "") and (before or not self._log.has_expired()):
+            problems.append("chain")
+        if any(self._log.id_of(patient) and not self.finding(digest) for _, patient, digest in review.findings):
+            problems.append("verdict")
+        return problems
+
+    def _is_signed(self, review: Review, line: Line) -> bool:
+        try:
+            key = bytes.fromhex(review.key)
+            verify_signature(key, self._preimage(line.what), bytes.fromhex(line.purpose))
+        except (ValueError, SignatureError):
+            return False
+        owner = MEMBER_KEYS.get(self._ledger.state, key)
+        return owner is not None and (owner.member, owner.kind) == (self._custodian.member, "service")
+
+    def check_seals(self, verify: Callable[[bytes], Proven]) -> tuple[str, bool]:
+        """Compare the newest reviews with the ledger's seals; their digests cover the older ones.
+
+        Return why they differ, or nothing; and whether the log has lost seals.
+        """
+        if not self._log.is_begun():
+            return "", False
+        page = self._log.page(REVIEWS)
+        try:
+            check_log(
+                [msgspec.structs.replace(page, kept_from=page.sealed[-1].seal) if page.next is not None else page],
+                verify,
+            )
+        except LogMismatchError as error:
+            return str(error), bool(page.lost)
+        # Attack: somebody gives a new review the number of an old seal.
+        proved = {line for part in page.sealed for line in part.lines}
+        oldest = page.sealed[-1].seal.number if page.next is not None else 0
+        for each in (each.stored for each in self.all()):
+            if (
+                each.seal is not None
+                and oldest <= each.seal
+                and each.line not in proved
+                and each.line not in page.waiting
+            ):
+                return f"seal {each.seal} does not have a review that names it", bool(page.lost)
+        return "", bool(page.lost)
+
+
+def _decoded(text: str | bytes, form: type[T]) -> T | None:
+    try:
+        return msgspec.json.decode(text, type=form)
+    except msgspec.DecodeError:
+        return None

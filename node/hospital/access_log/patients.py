@@ -1,0 +1,122 @@
+"""Knows whose lines the log has: each patient's number in the log, their id, and their secret.
+
+SQLite may keep a deleted row, so the log's files have only the numbers. Ids and secrets are rows of the custody store,
+which erases for good. Those that release 0.5.0 has written wait in the table ``plain_people`` until they are moved.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+import msgspec
+from nacl.utils import random
+
+from node.hospital.access_log.databases import LogFiles, value_of
+from node.hospital.vault.store import ROWS_AT_ONCE, SecretRows, Store
+
+SECRET_BYTES = 32
+
+
+class LoggedPatient(NamedTuple):
+    """A DID or a hospital number, and the secret from which the salts of its lines are made."""
+
+    id: str
+    secret: bytes
+
+
+class LogPatients:
+    """The patients of one log. Callers with several threads need the lock of its files."""
+
+    def __init__(self, files: LogFiles, store: Store) -> None:
+        """Read nothing yet."""
+        self._files = files
+        self._store = store
+        self._by_number = SecretRows(store, "logpatient")
+        self._by_value = SecretRows(store, "logindex")
+
+    def get(self, number: int) -> LoggedPatient | None:
+        """Return the patient with a number; None if they are forgotten."""
+        cipher = self._files.cipher
+        if row := self._by_number.get(number.to_bytes(8)):
+            content = cipher.decrypt(row)
+            return LoggedPatient(content[SECRET_BYTES:].decode(), content[:SECRET_BYTES])
+        return self._plain("number = ?", number).get(number)
+
+    def find(self, patient: str) -> int | None:
+        """Return the number of an id."""
+        return self.similar(patient).get(patient)
+
+    def similar(self, patient: str) -> dict[str, int]:
+        """Return the ids that differ from one at most in system, letter case and leading zeros, with their numbers."""
+        query = "SELECT id, number FROM plain_people WHERE value = ?"
+        return dict(self._files.people.execute(query, (value_of(patient),))) | self._index(patient)
+
+    def numbers(self, patients: Collection[str]) -> dict[str, int]:
+        """Return the numbers of some ids, and add those that are new."""
+        found, new = dict[str, int](), dict[int, LoggedPatient]()
+        for patient in patients:
+            if (number := self.find(patient)) is None:
+                number = self._unused_number(new)
+                new[number] = LoggedPatient(patient, random(SECRET_BYTES))
+            found[patient] = number
+        self._keep(new)
+        with self._files.people as file:
+            # Also the known ones: a backup copies the store after this file.
+            file.executemany("INSERT OR IGNORE INTO people VALUES (?)", zip(found.values()))
+        return found
+
+    def forget(self, patients: Iterable[str]) -> int:
+        """Destroy the ids and secrets of some patients. Return how many were known."""
+        found = {patient: number for patient in patients if (number := self.find(patient))}
+        with self._files.people as file:
+            for table, column in (("people", "number"), ("plain_people", "number"), ("newest", "patient")):
+                file.executemany(f"DELETE FROM {table} WHERE {column} = ?", zip(found.values()))  # noqa: S608
+        with self._store.together():
+            self._by_number.erase(*(number.to_bytes(8) for number in found.values()))
+            for patient in found:
+                self._keep_index(patient, {each: n for each, n in self._index(patient).items() if each != patient})
+        return len(found)
+
+    def move_some(self) -> bool:
+        """Move some patients of release 0.5.0 into the store. Return whether there were any."""
+        some = self._plain("true LIMIT ?", ROWS_AT_ONCE)
+        self._keep(some)
+        with self._files.people as file:
+            file.executemany("DELETE FROM plain_people WHERE number = ?", zip(some))
+        return bool(some)
+
+    def erase_rows(self) -> None:
+        """Destroy all rows, once the patients' file has the ids and secrets again."""
+        for rows in (self._by_value, self._by_number):
+            rows.erase(*(name for name, _ in rows.items()))
+
+    def _plain(self, condition: str, value: int) -> dict[int, LoggedPatient]:
+        query, secrets = f"SELECT number, id, secret FROM plain_people WHERE {condition}", self._files.cipher.secrets  # noqa: S608
+        return {
+            number: LoggedPatient(patient, secrets.decrypt(secret, patient.encode()))
+            for number, patient, secret in self._files.people.execute(query, (value,)).fetchall()
+        }
+
+    def _unused_number(self, taken: Collection[int]) -> int:
+        while True:
+            # Random, because a backup may have lines of a patient whom it lacks. Nobody else must get this number.
+            number = int.from_bytes(random(6), "big") >> 1
+            if number and number not in taken and self.get(number) is None:
+                return number
+
+    def _keep(self, patients: dict[int, LoggedPatient]) -> None:
+        with self._store.together():
+            for number, (patient, secret) in patients.items():
+                self._by_number.put(number.to_bytes(8), self._files.cipher.encrypt(secret + patient.encode()))
+                self._keep_index(patient, self._index(patient) | {patient: number})
+
+    def _index(self, patient: str) -> dict[str, int]:
+        cipher = self._files.cipher
+        row = self._by_value.get(cipher.digest(value_of(patient)))
+        return msgspec.msgpack.decode(cipher.decrypt(row), type=dict[str, int]) if row else {}
+
+    def _keep_index(self, patient: str, numbers: dict[str, int]) -> None:
+        cipher = self._files.cipher
+        if numbers:
+            self._by_value.put(cipher.digest(value_of(patient)), cipher.encrypt(msgspec.msgpack.encode(numbers)))
+        else:
+            self._by_value.remove(cipher.digest(value_of(patient)))

@@ -1,0 +1,874 @@
+"""Stores a hospital's own log in SQLite: its lines, and the tables that the privacy officer compares them with.
+
+``LineStore`` adds lines, finds them by patient or by member of staff, and deletes old months. ``OfficerStore`` extends
+it with staff, encounters, complaints and verdicts, and ``seals.OwnLog`` extends that with seals. All of them block on
+the disk.
+"""
+
+import heapq
+import json
+import logging
+import re
+import sqlite3
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, field
+from datetime import date
+from functools import cache
+from itertools import groupby
+from operator import itemgetter
+from pathlib import Path
+from threading import Lock
+from typing import Any, NamedTuple
+
+import msgspec
+from cryptography.exceptions import InvalidTag
+from nacl.exceptions import CryptoError
+from typing_extensions import override
+
+from caretrace.keys.encryption import SealError
+from node.hospital.access_log.anomaly_rules import (
+    DAY_MS,
+    Account,
+    Employee,
+    Scope,
+    Tables,
+    Treatment,
+    plain_department,
+    plain_id,
+)
+from node.hospital.access_log.cipher import LogCipher
+from node.hospital.access_log.databases import MONTH_SCHEMA, OFFICER, PEOPLE, PEOPLE_SCHEMA, LogFiles, month_of
+from node.hospital.access_log.days import Zone, day_of
+from node.hospital.access_log.entries import (
+    AHEAD_MAX_MS,
+    MARK,
+    OWN_SOURCE,
+    Access,
+    Gap,
+    ImportedFile,
+    Line,
+    SourceState,
+    is_of_source,
+)
+from node.hospital.access_log.patients import LogPatients
+from node.hospital.member.custodian import Custodian
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.store import Store
+
+log = logging.getLogger("caretrace.own_log")
+
+
+# --- Lines ------------------------------------------------------------------------------------------------------------
+
+
+END_MS = 1 << 62
+
+_ADOPTED_AT_ONCE = 1000
+_THOUSANDS = re.compile(r"[0-9]{1,3}(?:[.'\u2019\s][0-9]{3})+")
+_AT_TIME = """
+SELECT place, delivery, time_ms, id, name, act, what, purpose, outcome, source
+    FROM lines CROSS JOIN staff ON number = who WHERE patient = ? AND time_ms = ?
+"""
+_INSERT = """
+INSERT INTO lines SELECT ?1, ?2, coalesce(max(place) + 1, 0), ?3, '', ?4, '', '', NULL, ?5
+    FROM lines WHERE patient = ?1 AND time_ms = ?2
+"""
+_INSERT_KEY = "INSERT OR IGNORE INTO unsettled SELECT ?1, ?2, max(place) FROM lines WHERE patient = ?1 AND time_ms = ?2"
+_NOTE_DELIVERY = """
+INSERT INTO sources (name, since_ms, delivered_ms) VALUES (?1, ?2, ?3)
+    ON CONFLICT DO UPDATE SET since_ms = min(coalesce(since_ms, ?2), ?2), delivered_ms = ?3
+"""
+_NOTE_FILE = "INSERT INTO deliveries VALUES (?, ?, ?, ?, ?5, 0) ON CONFLICT DO UPDATE SET lines = lines + ?5"
+_NOTE_DAY = """
+INSERT INTO days VALUES (?1, ?2, ?3, ?4, ?5)
+    ON CONFLICT DO UPDATE SET first_ms = min(first_ms, ?4), last_ms = max(last_ms, ?5)
+"""
+_CONFIRM = "UPDATE lines SET delivery = NULL WHERE (patient, time_ms, place) = (?, ?, ?)"
+_NOTE_REFUSED = """
+INSERT INTO sources (name, refused, refusal, refused_ms) VALUES (?1, ?2, ?3, ?4)
+    ON CONFLICT DO UPDATE SET refused = refused + ?2, refusal = ?3, refused_ms = ?4
+"""
+_GAPS = "SELECT from_ms, to_ms, cause FROM gaps WHERE source = ? ORDER BY from_ms DESC LIMIT 1000"
+_PAGE = """
+SELECT patient, place, seal, coalesce(role, ''), time_ms, id, name, act, what, purpose, outcome, source
+    FROM lines JOIN staff ON number = lines.who LEFT JOIN roles ON roles.who = number
+    WHERE {} AND time_ms BETWEEN :from_ms AND :last_ms
+    AND (time_ms, :month, patient, place) < (:after_time_ms, :after_month, :after_patient, :after_place)
+    ORDER BY time_ms DESC, patient DESC, place DESC LIMIT :limit
+"""
+
+
+class LogError(VaultError):
+    """The files of the log cannot be read or written."""
+
+    code = "log.failed"
+
+
+class Position(NamedTuple):
+    """The place of a line in the order of all lines. ``month`` is that of its file, such as 202612."""
+
+    time_ms: int
+    month: int
+    patient: int
+    place: int
+
+
+class StoredLine(NamedTuple):
+    """A line with its patient's id, which is empty if they are forgotten. ``seal`` is None until it is sealed."""
+
+    patient: str
+    line: Line
+    role: str
+    seal: int | None
+    position: Position
+
+
+class LinePage(NamedTuple):
+    """Some lines, the newest first. Give ``next`` as ``after`` for the following page."""
+
+    lines: list[StoredLine]
+    next: Position | None
+
+
+class Staff(NamedTuple):
+    """A person or program that has accessed data, as a source names them."""
+
+    id: str
+    name: str
+    role: str
+    source: str
+
+
+class _Twin(NamedTuple):
+    """A stored line that equals an access. ``key`` finds it in its month's file."""
+
+    month: str
+    key: tuple[int, int, int]
+    delivery: int | None
+
+
+class LineStore:
+    """The lines of one member. A patient's id is a DID or a hospital number. Several threads may use it.
+
+    All methods raise ``LogError`` if the files cannot be used.
+
+    Attributes:
+        additions, removals: count the changes since the start, for those who keep results in memory. The node's own
+            lines and those of its offices do not count.
+    """
+
+    additions = removals = 0
+
+    def __init__(self, folder: Path, custodian: Custodian, store: Store) -> None:
+        """Use a folder, and the custody store for the patients' ids and secrets. Nothing is read or created yet."""
+        self._files = LogFiles(folder, custodian)
+        self._patients = LogPatients(self._files, store)
+        self._custodian = custodian
+        self._lock = Lock()
+
+    def close(self) -> None:
+        """Close the files."""
+        with self._lock:
+            self._files.close()
+
+    @contextmanager
+    def _using(self) -> Iterator[None]:
+        with self._lock:
+            try:
+                yield
+            except (sqlite3.Error, OSError, SealError, CryptoError, InvalidTag, VaultError) as error:
+                self._drop_caches()
+                why = str(error) or "a row does not decrypt"
+                raise LogError(f"the access log in {self._files.folder} cannot be used: {why}") from None
+
+    def _drop_caches(self) -> None:
+        """Keep nothing of the files, because the operator may replace them."""
+        self._files.close()
+
+    def add(self, lines: Sequence[tuple[str, Line]], now_ms: int) -> None:
+        """Store lines, each with the id of its patient. They are on the disk when this returns."""
+        with self._using():
+            numbers = self._patients.numbers({patient for patient, _ in lines})
+            self._insert([Access(*each) for each in lines], numbers, now_ms)
+
+    def take(
+        self, accesses: Sequence[Access], now_ms: int, imported: ImportedFile | None = None, *, is_delivery: bool = True
+    ) -> list[bool]:
+        """Store the accesses that are not stored yet, all or none. Return which ones were new.
+
+        The person's name does not count, because a later extract may have their new name.
+        """
+        if not accesses:
+            return []
+        with self._using():
+            numbers = self._patients.numbers({each.patient for each in accesses})
+            delivery = imported.number if imported else None
+            are_new, twins = self._are_new(accesses, numbers, delivery)
+            new = [each for each, is_new in zip(accesses, are_new, strict=True) if is_new]
+            self._confirm([each for each in twins if each.delivery not in (None, delivery)])
+            with self._files.current(now_ms) as file:
+                file.executemany(_NOTE_DAY, _days_of(accesses, delivery or 0))
+                self._insert(new, numbers, now_ms, delivery)
+            with self._files.people as file:
+                if imported:
+                    name = self._files.cipher.hide(imported.name)
+                    file.execute(_NOTE_FILE, (delivery, accesses[0].line.source, name, now_ms, len(new)))
+                for source in {each.line.source for each in new if is_delivery}:
+                    oldest = min(each.line.time_ms for each in new if each.line.source == source)
+                    file.execute(_NOTE_DELIVERY, (source, oldest, now_ms))
+            self.additions += any(is_of_source(each.line.source) for each in new)
+        return are_new
+
+    def _confirm(self, twins: Sequence[_Twin]) -> None:
+        """Note that a second delivery has some lines. They stay if the first one is marked as mistaken."""
+        for month in {each.month for each in twins}:
+            with self._files.month(month) as file:
+                file.executemany(_CONFIRM, (each.key for each in twins if each.month == month))
+
+    def _mistaken_deliveries(self) -> set[int]:
+        return {number for (number,) in self._files.people.execute("SELECT number FROM deliveries WHERE is_mistaken")}
+
+    def compare(self, accesses: Sequence[Access], imported: ImportedFile | None = None) -> list[bool]:
+        """Return which accesses ``take`` would store, and store nothing."""
+        if not (accesses and self.is_begun()):
+            return [True] * len(accesses)
+        with self._using():
+            patients = enumerate({each.patient for each in accesses}, 1)
+            # No line has a negative number.
+            numbers = {each: self._patients.find(each) or -at for at, each in patients}
+            return self._are_new(accesses, numbers, imported.number if imported else None)[0]
+
+    def _are_new(
+        self, accesses: Sequence[Access], numbers: dict[str, int], delivery: int | None
+    ) -> tuple[list[bool], list[_Twin]]:
+        """Return which accesses are new, and the stored lines that the others repeat."""
+        keys, cipher = [_key_of(numbers[each.patient], each.line) for each in accesses], self._files.cipher
+        times = {(numbers[each.patient], each.line.time_ms) for each in accesses}
+        # A corrected extract must bring back the right lines of a mistaken one.
+        stored, void = defaultdict[object, list[_Twin | None]](list), self._mistaken_deliveries() - {delivery}
+        first = month_of(min(each.line.time_ms for each in accesses) - AHEAD_MAX_MS)
+        for month in (each for each in self._files.months() if each >= first):
+            with self._files.month(month) as file:
+                for at in times:
+                    for place, came_in, *row in file.execute(_AT_TIME, at):
+                        if came_in not in void:
+                            stored[_key_of(at[0], cipher.line(row))].append(_Twin(month, (*at, place), came_in))
+        are_new, twins = [], []
+        for access, key in zip(accesses, keys, strict=True):
+            are_new.append(len(stored[key]) < access.nth)
+            if are_new[-1]:
+                stored[key].append(None)
+            elif twin := stored[key][access.nth - 1]:
+                twins.append(twin)
+        return are_new, twins
+
+    def shortened(self, patients: Collection[str]) -> list[str]:
+        """Return those hospital numbers that the log also has as they were before a spreadsheet changed them."""
+        if not self._files.folder.exists():
+            return []
+        with self._using():
+            return [patient for patient in sorted(set(patients)) if self._has_original(patient)]
+
+    def _has_original(self, patient: str) -> bool:
+        """Tell whether the log has a number with leading zeros, or without separators of thousands."""
+        system, _, value = patient.rpartition("|")
+        digits = re.sub(r"\D", "", value) if _THOUSANDS.fullmatch(value) else value
+        return any(
+            known != patient and known == f"{system}|{digits.zfill(len(known) - len(system) - 1)}"
+            for known in self._patients.similar(f"{system}|{digits}")
+        )
+
+    def adopt(self, old: "LineStore", member: str, renamed: Callable[[str], str], now_ms: int) -> None:
+        """Add the lines of the predecessor ``member`` that are not here yet. ``renamed`` gives a patient's id here.
+
+        Their sources get the member's name, because two hospitals' systems may use the same ids for different staff.
+        """
+        with old._using():
+            patients = [*filter(None, map(old._id_of, old._all_numbers()))]
+        accesses = list[Access]()
+        for patient in patients:
+            own_id, seen = renamed(patient), Counter[tuple[int | str, ...]]()
+            for stored in old._all_lines_of(patient):
+                line = stored.line
+                if line.source != OWN_SOURCE:
+                    line = msgspec.structs.replace(line, source=f"{member}/{line.source}")
+                seen[_key_of(0, line)] += 1
+                accesses.append(Access(own_id, line, stored.role, seen[_key_of(0, line)]))
+                if len(accesses) == _ADOPTED_AT_ONCE:
+                    self.take(accesses, now_ms, is_delivery=False)
+                    accesses = []
+        self.take(accesses, now_ms, is_delivery=False)
+
+    def _all_lines_of(self, patient: str) -> Iterator[StoredLine]:
+        page = self.lines_of([patient], limit=_ADOPTED_AT_ONCE)
+        yield from page.lines
+        while page.next is not None:
+            page = self.lines_of([patient], after=page.next, limit=_ADOPTED_AT_ONCE)
+            yield from page.lines
+
+    def note_refused(self, source: str, count: int, reason: str, now_ms: int) -> None:
+        """Note that events of a source were refused, because its operator may not see the answers."""
+        with self._using(), self._files.people as file:
+            file.execute(_NOTE_REFUSED, (source, count, self._files.cipher.hide(reason), now_ms))
+
+    def note_gap(self, sources: Sequence[str], gap: Gap) -> None:
+        """Note that messages of some sources may have been lost. The same gap is noted once."""
+        with self._using(), self._files.people as file:
+            for source in sources:
+                file.execute("INSERT OR IGNORE INTO sources (name) VALUES (?)", (source,))
+                file.execute(
+                    "INSERT OR IGNORE INTO gaps VALUES (?, ?, ?, ?)", (source, gap.from_ms, gap.to_ms, gap.cause)
+                )
+
+    def sources(self) -> list[SourceState]:
+        """Return the sources that have sent events, or have gaps."""
+        if not self._files.folder.exists():
+            return []
+        with self._using():
+            file = self._files.people
+            rows = file.execute("SELECT * FROM sources ORDER BY name").fetchall()
+            return [
+                SourceState(
+                    name=name,
+                    since_ms=since_ms,
+                    delivered_ms=delivered_ms,
+                    refused=refused,
+                    refused_ms=refused_ms,
+                    refusal=self._files.cipher.show(refusal),
+                    gaps=tuple(Gap(*each) for each in file.execute(_GAPS, (name,))),
+                )
+                for name, since_ms, delivered_ms, refused, refused_ms, refusal in rows
+            ]
+
+    def _insert(
+        self, accesses: Sequence[Access], numbers: dict[str, int], now_ms: int, delivery: int | None = None
+    ) -> None:
+        cipher = self._files.cipher
+        with self._files.current(now_ms) as file:
+            people = {(line.who, line.name, line.source, role): 0 for _, line, role, _ in accesses}
+            staff = {person[:3]: _staff_number(file, cipher, *person) for person in people}
+            for patient, line, _, _ in accesses:
+                key, who = (numbers[patient], line.time_ms), staff[line.who, line.name, line.source]
+                details = cipher.hide_details(line.act, line.what, line.purpose, line.outcome)
+                file.execute(_INSERT, (*key, who, details, delivery))
+                file.execute(_INSERT_KEY, key)
+
+    def _all_numbers(self) -> list[int]:
+        return [number for (number,) in self._files.people.execute("SELECT number FROM people")]
+
+    def _note(self, name: str, default: Any) -> Any:
+        found = self._files.people.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
+        return found[0] if found else default
+
+    def _keep_note(self, name: str, value: int | bytes) -> None:
+        self._files.people.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (name, value))
+
+    def is_begun(self) -> bool:
+        """Tell whether the log has any line or seal."""
+        return bool(self._files.months())
+
+    def settled(self) -> int:
+        """Return the number of the newest seal that was confirmed or given up; -1 if there is none."""
+        with self._using():
+            return int(self._note("settled", -1))
+
+    def expired(self) -> int:
+        """Return the highest seal whose lines were deleted, wholly or partly, because of their age; -1 if none."""
+        with self._using():
+            return int(self._note("expired", -1))
+
+    def lines_of(
+        self,
+        patients: Collection[str],
+        *,
+        from_ms: int = 0,
+        until_ms: int = END_MS,
+        after: Position | None = None,
+        limit: int = 100,
+    ) -> LinePage:
+        """Return a page of the lines of some DIDs and hospital numbers, from ``from_ms`` and before ``until_ms``."""
+        if not self.is_begun():
+            return LinePage([], None)
+        with self._using():
+            numbers = [{"patient": number} for number in map(self._patients.find, set(patients)) if number]
+            return self._page("patient = :patient", numbers, from_ms, _bound(until_ms, after), limit)
+
+    def lines_by(
+        self,
+        who: str,
+        *,
+        source: str | None = None,
+        from_ms: int = 0,
+        until_ms: int = END_MS,
+        after: Position | None = None,
+        limit: int = 100,
+    ) -> LinePage:
+        """Return a page of the lines of one member of staff, in one source or in all."""
+        condition = "lines.who IN (SELECT number FROM staff WHERE id = :id AND source = coalesce(:source, source))"
+        if not self.is_begun():
+            return LinePage([], None)
+        with self._using():
+            choice = {"id": self._files.cipher.hide(who), "source": source}
+            return self._page(condition, [choice], from_ms, _bound(until_ms, after), limit)
+
+    def _page(
+        self, condition: str, choices: Sequence[dict[str, Any]], from_ms: int, after: Position, limit: int
+    ) -> LinePage:
+        """Return the newest lines before a position that meet a condition, with any of the choices as its values."""
+        values = {f"after_{name}": value for name, value in after._asdict().items()}
+        values |= {"from_ms": from_ms, "last_ms": after.time_ms, "limit": limit + 1}
+        found = list[tuple[Position, Any]]()
+        for name in reversed(self._files.months()):
+            month = values["month"] = int(name[:4] + name[5:7])
+            with self._files.month(name) as file:
+                for choice in choices:
+                    rows = file.execute(_PAGE.format(condition), values | choice)
+                    found += ((Position(row[4], month, row[0], row[1]), row) for row in rows)
+            found = sorted(found, reverse=True)[: limit + 1]
+            if len(found) > limit:
+                values["from_ms"] = found[-1][0].time_ms
+        settled, cipher = self._note("settled", -1), self._files.cipher
+        ids = {number: self._id_of(number) for number in {position.patient for position, _ in found}}
+        lines = [
+            StoredLine(
+                ids[patient],
+                cipher.line(line),
+                cipher.show(role),
+                None if seal is None or seal > settled else seal,
+                position,
+            )
+            for position, (patient, _, seal, role, *line) in found[:limit]
+        ]
+        return LinePage(lines, lines[-1].position if len(found) > limit else None)
+
+    def _id_of(self, number: int) -> str:
+        found = self._patients.get(number)
+        return found.id if found else ""
+
+    def staff(self) -> list[Staff]:
+        """Return everybody who has a line, with the newest name and role that each source has given."""
+        query = "SELECT id, name, coalesce(role, ''), source FROM staff LEFT JOIN roles ON who = number ORDER BY number"
+        found: dict[tuple[str, str], Staff] = {}
+        with self._using():
+            for month in self._files.months():
+                with self._files.month(month) as file:
+                    for row in file.execute(query).fetchall():
+                        who, name, role, source = map(self._files.cipher.show, row)
+                        old = found.get((who, source), Staff(who, "", "", source))
+                        found[who, source] = Staff(who, name or old.name, role or old.role, source)
+        return sorted(found.values())
+
+    def forget(self, patients: Collection[str]) -> int:
+        """Destroy the ids and secrets of patients, so that their lines belong to nobody. Return how many were known."""
+        if not self._has_patients():
+            return 0
+        with self._using():
+            self.removals += 1
+            count = self._patients.forget(patients)
+            # Until the migration has ended, the file's journal may have the id.
+            self._files.people.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        return count
+
+    def _has_patients(self) -> bool:
+        return (self._files.folder / PEOPLE).exists()
+
+    def plain_files(self) -> list[str]:
+        """Return the names of the files in which release 0.5.0 has left plain texts."""
+        with self._using():
+            return self._files.plain_files()
+
+    def encrypt_some(self, name: str) -> bool:
+        """Encrypt the next rows of such a file. Return whether there were any."""
+        with self._using():
+            if name == PEOPLE:
+                return self._patients.move_some()
+            return name in self._files.months() and self._files.encrypt_some(name)
+
+    def remove_remains(self, name: str) -> bool:
+        """Finish such a file. Return False if a reader or a backup delays that."""
+        with self._using():
+            return name not in (PEOPLE, *self._files.months()) or self._files.remove_remains(name)
+
+    def unpack(self) -> None:
+        """Decrypt the whole log for release 0.5.0. The node must be stopped."""
+        if self._has_patients():
+            with self._using():
+                self._files.unpack({n: found for n in self._all_numbers() if (found := self._patients.get(n))})
+                self._patients.erase_rows()
+
+    def expire(self, now_ms: int, years: int) -> list[str]:
+        """Delete the months that ended more than some years ago. Return the names of their files."""
+        current = month_of(now_ms)
+        first_kept = f"{int(current[:4]) - years:04}{current[4:]}"
+        with self._using():
+            old = [month for month in self._files.months() if month < first_kept]
+            for month in old:
+                with self._files.month(month) as file:
+                    query = "SELECT max(seal) FROM lines UNION SELECT max(number) FROM seals"
+                    seals = [seal for (seal,) in file.execute(query) if seal is not None]
+                with self._files.people:
+                    self._keep_note("expired", max([self._note("expired", -1), *seals]))
+                self._files.delete(month)
+                self.removals += 1
+        return old
+
+
+def _key_of(patient: int, line: Line) -> tuple[int | str, ...]:
+    """Return what makes two lines the same access."""
+    return patient, line.time_ms, line.who, line.act, line.what, line.purpose, line.outcome, line.source
+
+
+def _days_of(accesses: Sequence[Access], delivery: int) -> Iterator[tuple[str, int, int, int, int]]:
+    """Yield the rows of the table ``days`` for some accesses."""
+    times = defaultdict[tuple[str, int], list[int]](list)
+    for line in (each.line for each in accesses if is_of_source(each.line.source)):
+        times[line.source, line.time_ms // DAY_MS].append(line.time_ms)
+    return ((source, delivery, day, min(each), max(each)) for (source, day), each in times.items())
+
+
+def _bound(until_ms: int, after: Position | None) -> Position:
+    end = Position(until_ms, 0, 0, 0)
+    return min(end, Position(*after)) if after else end
+
+
+def _staff_number(file: sqlite3.Connection, cipher: LogCipher, who: str, name: str, source: str, role: str) -> int:
+    person = (cipher.hide(who), cipher.hide(name), source)
+    query = "SELECT number, role FROM staff LEFT JOIN roles ON who = number WHERE id = ? AND name = ? AND source = ?"
+    found = file.execute(query, person).fetchone()
+    number, known = found or (file.execute("INSERT INTO staff VALUES (NULL, ?, ?, ?)", person).lastrowid, None)
+    if role and cipher.hide(role) != known:
+        file.execute("INSERT OR REPLACE INTO roles VALUES (?, ?)", (number, cipher.hide(role)))
+    return int(number or 0)
+
+
+# --- For the officer: reading the log patient by patient --------------------------------------------------------------
+
+
+REVIEWS, NOTES = "reviews", "notes"
+"""The ids under which the log has the officers' own lines. No patient has such an id."""
+
+_ACCOUNTS = "SELECT number, id, source, name, coalesce(role, '') FROM staff LEFT JOIN roles ON who = number"
+_BY_TIME = """
+SELECT patient, time_ms, place, who, act, what, purpose, outcome FROM lines INDEXED BY by_staff
+    WHERE who IN (SELECT value FROM json_each(?)) AND time_ms >= ? AND time_ms < ? ORDER BY patient
+"""
+_BY_SEAL = """
+SELECT patient, time_ms, place, who, act, what, purpose, outcome FROM lines NOT INDEXED
+    WHERE (seal IS NULL OR seal > ?2) AND +who IN (SELECT value FROM json_each(?1)) ORDER BY patient
+"""
+_TREATMENTS = "SELECT start_ms, end_ms, department, who FROM encounters WHERE patient = ?"
+
+AccessRow = tuple[int, int, Account, str, str, bool]
+"""An access: the patient's number in the log, the time, who, the act, the data, and whether it succeeded."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Visit:
+    """What one account did with one patient's data on one local day. ``whats`` leaves out failed attempts."""
+
+    account: Account
+    first_ms: int
+    last_ms: int
+    count: int = 0
+    failed: int = 0
+    acts: set[str] = field(default_factory=set)
+    whats: set[str] = field(default_factory=set)
+
+
+def fold_visits(rows: Iterable[AccessRow], zone: Zone) -> list[Visit]:
+    """Fold the accesses to one patient."""
+    visits: dict[tuple[str, str, date], Visit] = {}
+    for _, time_ms, account, act, what, is_ok in rows:
+        key = account.id, account.source, day_of(time_ms, zone)
+        if (visit := visits.get(key)) is None:
+            visit = visits[key] = Visit(account=account, first_ms=time_ms, last_ms=time_ms)
+        else:
+            visit.first_ms, visit.last_ms = min(visit.first_ms, time_ms), max(visit.last_ms, time_ms)
+        visit.count += 1
+        visit.acts.add(act)
+        if is_ok:
+            visit.whats.add(what)
+        else:
+            visit.failed += 1
+    return list(visits.values())
+
+
+class LogReader:
+    """Reads the lines of one scope. It has connections of its own, so that the log can take lines meanwhile."""
+
+    def __init__(
+        self, store: "OfficerStore", cipher: LogCipher, files: Sequence[sqlite3.Connection], scope: Scope
+    ) -> None:
+        """``files`` are the patients' file, and those of the months that may have lines of the scope."""
+        self._store = store
+        self._cipher = cipher
+        self._people, *self._months = files
+        self._scope = scope
+        self._current = "", 0
+
+    def patients(self, is_wanted: Callable[[Account], bool]) -> Iterator[tuple[int, str, Iterator[AccessRow]]]:
+        """Yield each patient's number in the log, their id, and the accesses of the wanted accounts.
+
+        The id is empty if the patient is forgotten. Mistaken lines and their marks are left out.
+        """
+        months = (self._rows(file, is_wanted) for file in self._months)
+        for number, rows in groupby(heapq.merge(*months, key=itemgetter(0)), itemgetter(0)):
+            patient = self._store.id_of(number)
+            self._current = patient, number
+            if patient.rpartition(":")[2] not in (REVIEWS, NOTES):
+                yield number, patient, rows
+
+    def _rows(self, file: sqlite3.Connection, is_wanted: Callable[[Account], bool]) -> Iterator[AccessRow]:
+        scope, show, details = self._scope, self._cipher.show, self._cipher.details
+        every = {number: Account(*map(show, row)) for number, *row in file.execute(_ACCOUNTS)}
+        wanted = json.dumps([number for number, account in every.items() if is_wanted(account)])
+        mistaken = {*file.execute("SELECT patient, time_ms, place FROM mistakes")}
+        if scope.after_seal is None:
+            rows = file.execute(_BY_TIME, (wanted, scope.from_ms, END_MS if scope.until_ms is None else scope.until_ms))
+        else:
+            rows = file.execute(_BY_SEAL, (wanted, scope.after_seal))
+        for patient, time_ms, place, who, *stored in rows:
+            act, what, _, outcome = details(*stored)
+            is_mark = act == MARK and not is_of_source(every[who].source)
+            if not is_mark and (patient, time_ms, place) not in mistaken:
+                yield patient, time_ms, every[who], act, what, outcome == "ok"
+
+    def treatments(self, patients: Iterable[str]) -> list[Treatment]:
+        """Return the encounters under some DIDs and hospital numbers."""
+        show, (current, number) = self._cipher.show, self._current
+        numbers = [number if each == current else self._store.number_of(each) for each in patients]
+        rows = (row for each in numbers for row in self._people.execute(_TREATMENTS, (each,)))
+        return [Treatment(start_ms, end_ms, show(department), show(who)) for start_ms, end_ms, department, who in rows]
+
+
+# --- For the officer: staff, encounters, complaints and verdicts ------------------------------------------------------
+
+
+_COMPLAINTS = "SELECT patient, content FROM complaints WHERE {} ORDER BY time_ms"
+_SIMILAR_MAX = 10
+_ENDS = {"encounters": "end_ms", "complaints": "time_ms", "findings": "time_ms", "deliveries": "time_ms"}
+
+
+class Complaint(msgspec.Struct, frozen=True):
+    """A complaint, with the number that the hospital has given it, and who has noted it."""
+
+    number: str
+    note: str
+    by: str
+    time_ms: int
+    is_answered: bool = False
+
+
+class EncounterState(NamedTuple):
+    """When encounters last came in, and whether any of them names a member of staff."""
+
+    imported_ms: int
+    name_staff: bool
+
+
+class OfficerStore(LineStore):
+    """The officer's tables. All methods block on the disk, and raise ``LogError`` if the files cannot be used.
+
+    The tables are in the patients' file of the log, so every backup has them. They name a patient only by the number in
+    that file. A trigger deletes their rows when the log forgets the patient. Complaints and verdicts are
+    encrypted with the patient's secret, so that their remains are lost with it.
+    """
+
+    def keep_tables(self, tables: Tables, now_ms: int) -> None:
+        """Store staff and encounters. A row replaces one with the same id, or with the same start and parties."""
+        with self._using():
+            hide, secrets = cache(self._files.cipher.hide), self._files.cipher.secrets
+            staff = [
+                (hide(plain_id(each.id)), bytes(secrets.encrypt(msgspec.json.encode(each), OFFICER)))
+                for each in tables.staff
+            ]
+            numbers = self._patients.numbers({each.patient for each in tables.encounters})
+            encounters = [
+                (
+                    numbers[each.patient],
+                    each.start_ms,
+                    hide(plain_department(each.department)),
+                    hide(plain_id(each.who)),
+                    each.end_ms,
+                )
+                for each in tables.encounters
+            ]
+            self.additions += 1
+            with self._files.people as file:
+                if tables.replace == "staff":
+                    file.execute("DELETE FROM employees")
+                if tables.replace == "encounters":
+                    file.execute("DELETE FROM encounters")
+                    file.execute("DELETE FROM notes WHERE name IN ('encounters_ms', 'encounters_name_staff')")
+                file.executemany("INSERT OR REPLACE INTO employees VALUES (?, ?)", staff)
+                file.executemany("INSERT OR REPLACE INTO encounters VALUES (?, ?, ?, ?, ?)", encounters)
+                if encounters:
+                    self._keep_note("encounters_ms", now_ms)
+                if any(each.who for each in tables.encounters):
+                    self._keep_note("encounters_name_staff", 1)
+
+    def _encrypt(self, content: bytes, number: int) -> bytes | None:
+        """Encrypt a text about a patient; None if they are forgotten."""
+        found = self._patients.get(number)
+        return found and bytes(self._files.cipher.of_patient(found.secret).encrypt(content, OFFICER))
+
+    def _decrypt(self, content: bytes, number: int) -> bytes | None:
+        found = self._patients.get(number)
+        return found and self._files.cipher.of_patient(found.secret).decrypt(content, OFFICER)
+
+    def employees(self) -> list[Employee]:
+        """Return the staff table."""
+        with self._using():
+            rows = self._files.people.execute("SELECT content FROM employees").fetchall()
+            secrets = self._files.cipher.secrets
+            return [msgspec.json.decode(secrets.decrypt(content, OFFICER), type=Employee) for (content,) in rows]
+
+    def encounter_state(self) -> EncounterState | None:
+        """Return what is known of the encounters as a whole; None if none were imported."""
+        with self._using():
+            imported_ms = self._note("encounters_ms", None)
+            return (
+                None
+                if imported_ms is None
+                else EncounterState(imported_ms, bool(self._note("encounters_name_staff", 0)))
+            )
+
+    def keep_complaint(self, patient: str, complaint: Complaint) -> None:
+        """Store a complaint about a patient. It replaces one with the same number."""
+        with self._using():
+            number, key = self._patients.numbers([patient])[patient], _complaint_key(complaint.number)
+            content = self._encrypt(msgspec.json.encode(complaint), number)
+            with self._files.people as file:
+                row = (self._files.cipher.hide(key), number, complaint.time_ms, content)
+                file.execute("INSERT OR REPLACE INTO complaints VALUES (?, ?, ?, ?)", row)
+
+    def complaint(self, number: str) -> tuple[str, Complaint] | None:
+        """Return a complaint with its patient's id. Letter case and separators in its number do not count."""
+        with self._using():
+            return next(iter(self._complaints("key = ?", self._files.cipher.hide(_complaint_key(number)))), None)
+
+    def complaints_of(self, patients: Collection[str]) -> list[Complaint]:
+        """Return the complaints under some DIDs and hospital numbers."""
+        with self._using():
+            numbers = map(self._patients.find, patients)
+            return [complaint for each in numbers for _, complaint in self._complaints("patient = ?", each)]
+
+    def open_complaints(self) -> list[tuple[str, Complaint]]:
+        """Return the complaints that are not answered, the oldest first, each with its patient's id."""
+        with self._using():
+            return [each for each in self._complaints("true") if not each[1].is_answered]
+
+    def _complaints(self, condition: str, *values: object) -> list[tuple[str, Complaint]]:
+        return [
+            (self._id_of(number), msgspec.json.decode(plain, type=Complaint))
+            for number, content in self._files.people.execute(_COMPLAINTS.format(condition), values).fetchall()
+            if (plain := self._decrypt(content, number))
+        ]
+
+    def keep_findings(self, findings: Mapping[str, tuple[int, bytes]], now_ms: int) -> None:
+        """Store the verdicts of a review by their digests, each with its patient's number in the log."""
+        with self._using():
+            rows = [
+                (digest, patient, now_ms, encrypted)
+                for digest, (patient, content) in findings.items()
+                if (encrypted := self._encrypt(content, patient))
+            ]
+            with self._files.people as file:
+                query = "INSERT INTO findings SELECT ?1, number, ?3, ?4 FROM people WHERE number = ?2"
+                file.executemany(query, rows)
+
+    def adopt_findings(self, old: "OfficerStore", member: str, renamed: Callable[[str], str]) -> None:
+        """Add a predecessor's complaints, and the verdicts of its reviews. ``renamed`` gives a patient's id here."""
+        with old._using():
+            complaints = old._complaints("true")
+            rows = old._files.people.execute("SELECT digest, patient, time_ms FROM findings").fetchall()
+            findings = [(digest, old._id_of(number), time_ms) for digest, number, time_ms in rows]
+        for patient, complaint in complaints:
+            if self.complaint(number := f"{member}/{complaint.number}") is None:
+                self.keep_complaint(renamed(patient), msgspec.structs.replace(complaint, number=number))
+        for digest, patient, time_ms in findings:
+            if (content := old.finding(digest)) and self.finding(digest) is None:
+                self.keep_findings({digest: (self.numbers_in_log([renamed(patient)])[0], content)}, time_ms)
+
+    def finding(self, digest: str) -> bytes | None:
+        """Return a stored verdict; None if it is missing or was changed."""
+        with self._using():
+            query = "SELECT content, patient FROM findings WHERE digest = ?"
+            found = self._files.people.execute(query, (digest,)).fetchone()
+            try:
+                return self._decrypt(*found) if found else None
+            except (CryptoError, TypeError):
+                return None
+
+    def numbers_in_log(self, patients: Sequence[str]) -> list[int]:
+        """Return the numbers by which notes name patients without saying who they are."""
+        with self._using():
+            return list(self._patients.numbers(patients).values())
+
+    def id_of(self, number: int) -> str:
+        """Return the DID or hospital number for a number in the log; empty if the patient is forgotten."""
+        with self._using():
+            return self._id_of(number)
+
+    def number_of(self, patient: str) -> int | None:
+        """Return the number in the log for a DID or a hospital number."""
+        with self._using():
+            return self._patients.find(patient)
+
+    def ids_like(self, typed: str) -> list[str]:
+        """Return the patients of the log with a DID, or with a number that may lack its system and leading zeros."""
+        with self._using():
+            similar = self._patients.similar(typed)
+        if "|" in typed or typed.startswith("did:"):
+            return [typed] if typed in similar else []
+        return [each for each in similar if "|" in each][:_SIMILAR_MAX]
+
+    def has_expired(self) -> bool:
+        """Tell whether the log has deleted a month because of its age."""
+        with self._using():
+            return self._note("expired", None) is not None
+
+    @override
+    def expire(self, now_ms: int, years: int) -> list[str]:
+        """Delete the months that ended more than some years ago, and the officer's rows of that time."""
+        old = super().expire(now_ms, years)
+        if old:
+            # The oldest month that stays began at most a month before this.
+            before_ms = now_ms - (years * 366 + 31) * DAY_MS
+            with self._using(), self._files.people as file:
+                for table, column in _ENDS.items():
+                    file.execute(f"DELETE FROM {table} WHERE {column} < ?", (before_ms,))  # noqa: S608 - constants
+        return old
+
+    @contextmanager
+    def reading(self, scope: Scope) -> Iterator[LogReader]:
+        """Read the lines of a scope, without holding up other users of the log."""
+        with self._using():
+            cipher, folder, names = self._files.cipher, self._files.folder, self._months_of(scope)
+            for name in names:
+                self._files.migrate(name)
+        try:
+            with ExitStack() as stack:
+                people = stack.enter_context(closing(PEOPLE_SCHEMA.open_read_only(folder / PEOPLE)))
+                months = [stack.enter_context(closing(MONTH_SCHEMA.open_read_only(folder / name))) for name in names]
+                yield LogReader(self, cipher, [people, *months], scope)
+        except sqlite3.Error as error:
+            raise LogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
+
+    def _months_of(self, scope: Scope) -> list[str]:
+        months = self._files.months()
+        if scope.after_seal is None:
+            return [each for each in months if each >= month_of(scope.from_ms - AHEAD_MAX_MS)]
+        for month in reversed(months):
+            with self._files.month(month) as file:
+                sealed = file.execute("SELECT max(time_ms) FROM seals WHERE number <= ?", (scope.after_seal,))
+                if time_ms := sealed.fetchone()[0]:
+                    return [each for each in months if each >= month_of(time_ms - DAY_MS)]
+        return months
+
+
+def _complaint_key(number: str) -> str:
+    """Return a complaint's number in a form that is equal for "B-2026/07" and "b 2026 7", but not for "B-202/67"."""
+    return " ".join(part.lstrip("0") or "0" for part in re.findall(r"[0-9]+|[^\W\d_]+", number.casefold()))

@@ -1,0 +1,221 @@
+"""The secret part of a home as a sealed tar file. Unpacked, it is a home without ledger, store and ciphertext."""
+
+import errno
+import re
+import shutil
+import tarfile
+from collections.abc import Callable, Iterator, Sequence
+from io import BytesIO
+from pathlib import Path
+from typing import IO
+
+import msgspec
+from pyrage import x25519
+
+from caretrace.keys.keyfile import KeyFile
+from node.config import CONFIG_BYTES_MAX, OWN_LOG_FILE, Config, Home, parse_config
+from node.hospital.backup.encryption import opened
+from node.hospital.backup.packing import add_entry, extract
+from node.hospital.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, Backups, name_in_home
+from node.hospital.backup.shared_files import MONTH_NAME, SharedFiles, assemble, parse_parts
+from node.hospital.backup.snapshots import SCRATCH, UNREADABLE, DamagedFileError, checked_copy, is_read_only
+from node.hospital.vault.folder import Folder
+from node.hospital.vault.mounts import ROW_KEYS, UNPACKED_KEYS
+
+Progress = Callable[[int, int], None]
+"""Gets how many things are done, and how many there are."""
+OpenKeys = Callable[[Sequence[KeyFile]], Sequence[bytes]]
+"""Returns the secret encryption keys in a node's key file, and retired ones."""
+
+
+# Anybody can seal something to a public key, so an archive may be hostile. Only files with these names are unpacked.
+_CONFIG = "config.toml"
+_FILES = (_CONFIG, "genesis.json", "card.json", "network.invite", "network.recovery", "network.addresses")
+_DATABASES = ("book.db", "events.db")
+_NAME = re.compile(
+    r"\A(?:[a-z]+\.[a-z]+|(keys|datakeys|logins|own_log|staff|trade)/([A-Za-z0-9][A-Za-z0-9._-]{0,127}))\Z"
+)
+_PARTS = "parts/"
+"""Before the name of a file, for the list of its parts. Release 0.6.0 refuses it, and so cannot overlook the file."""
+_LIST_BYTES_MAX = 8 << 20
+
+PathOf = Callable[[str], Path]
+"""Returns where a file of the archive belongs."""
+PathsFor = Callable[[Config], PathOf]
+"""Returns the function for that, once the settings are known; it may reject them."""
+
+
+def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFiles, lacks: dict[str, str]) -> None:
+    """Write everything that exists only in this home, except store and ciphertext; its node may keep running.
+
+    The files in ``lacks`` are left out, and damaged ones are added to it, with the reason.
+    """
+    trade = home.resolve(config.trade)
+    databases = {f"keys/{path.name}": path for path in home.databases}
+    databases |= {f"{TRADE}/{name}": trade / name for name in _DATABASES}
+    # The patients' file comes first, then the newest month. So no file names a seal that a later one lacks.
+    log = (path for path in sorted(home.own_log_folder.glob("*.db"), reverse=True) if OWN_LOG_FILE.match(path.name))
+    databases |= {f"keys/{LOG_PREFIX}{path.name}": path for path in log}
+    for folder in (home.path, trade, home.own_log_folder):
+        for leftover in folder.glob(f"{SCRATCH}*"):
+            shutil.rmtree(leftover, ignore_errors=is_read_only(folder))
+    with tarfile.open(fileobj=file, mode="w|") as archive:
+        for files, add in ((_small_files(home, config), _add_small_file), (databases.items(), _add_database)):
+            for name, path in files:
+                if name in lacks:
+                    continue
+                try:
+                    if parts := shared.keep(path, name):
+                        _add_parts(archive, parts, name)
+                    else:
+                        add(archive, path, name)
+                except DamagedFileError as error:
+                    lacks[name] = f"it is damaged: {error}"
+
+
+def _add_small_file(archive: tarfile.TarFile, path: Path, name: str) -> None:
+    try:
+        content = path.read_bytes()
+    except FileNotFoundError:
+        return  # It does not exist, or its record was just erased.
+    except OSError as error:
+        if error.errno != errno.EIO or name == _CONFIG:
+            raise
+        raise DamagedFileError(UNREADABLE) from None
+    # A file that is being erased was overwritten already.
+    if any(content):
+        add_entry(archive, name, BytesIO(content))
+
+
+def _add_database(archive: tarfile.TarFile, path: Path, name: str) -> None:
+    if path.exists():
+        with checked_copy(path) as copy:
+            add_entry(archive, name, copy)
+
+
+def _add_parts(archive: tarfile.TarFile, parts: Sequence[str], name: str) -> None:
+    if len(parts) == 1 and MONTH_NAME.match(parts[0]):
+        add_entry(archive, f"keys/{parts[0]}", BytesIO())  # The form that earlier releases know.
+    else:
+        add_entry(archive, _PARTS + name, BytesIO(msgspec.json.encode(parts)))
+
+
+def unpack(
+    backups: Backups,
+    name: str,
+    identities: Sequence[x25519.Identity],
+    place_of: PathsFor,
+    *,
+    missing: dict[str, str] | None = None,
+    only: str = "",
+) -> bytes:
+    """Unpack the sealed part of a set, and its shared files; returns the settings in it, which are not written.
+
+    With ``missing``, a lost or damaged part of a shared file is no error: it is added there, with the reason.
+    With ``only``, no other file than that one is written.
+
+    Raises:
+        BackupError: it does not open, or contains something else than a home.
+        ConfigError: its settings are invalid.
+    """
+    path = backups.sealed_file(name)
+    try:
+        with path.open("rb") as file, opened(file, identities) as archive:
+            settings, shared = _read_archive(archive, place_of, only)
+    except FileNotFoundError:
+        raise BackupError("backup.not_found", f"{path} is missing") from None
+    for entry, (parts, target) in shared.items():
+        for part, why in assemble(backups, entry, parts, identities, target).items():
+            if missing is None:
+                raise BackupError("backup.damaged", why)
+            missing[part] = why
+    return settings
+
+
+def unpack_all(
+    backups: Backups, name: str, identities: Sequence[x25519.Identity], place_of: PathsFor, missing: dict[str, str]
+) -> bytes:
+    """Unpack a set like ``unpack``. Take each file that it lacks from an earlier set, and add it to ``missing``."""
+    settings = unpack(backups, name, identities, place_of, missing=missing)
+    place = place_of(parse_config(settings, {}))
+    for entry in filter(_is_known, backups.lacks(name)):
+        why = "it was damaged or missing when the backup was made"
+        if earlier := backups.last_with(entry, name):
+            try:
+                unpack(backups, earlier, identities, lambda _: place, missing=missing, only=entry)
+            except BackupError:
+                place(entry).unlink(missing_ok=True)
+        source = f"this is the one of the backup {earlier}" if place(entry).exists() else "no earlier backup has it"
+        missing[name_in_home(entry)] = f"{why}; {source}"
+    return settings
+
+
+def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes, dict[str, tuple[list[str], Path]]]:
+    """Write the files of an archive. Return its settings, and the parts and the place of each shared file."""
+    shared = {}
+    try:
+        with tarfile.open(fileobj=file, mode="r|") as archive:
+            first = archive.next()
+            content = archive.extractfile(first) if first is not None and first.name == _CONFIG else None
+            if content is None:
+                raise BackupError("backup.damaged", "it does not begin with a home's settings")
+            settings = content.read(CONFIG_BYTES_MAX + 1)
+            place = place_of(parse_config(settings, {}))
+            # An iterator would yield the first entry again.
+            while (entry := archive.next()) is not None:
+                name, parts = entry.name.removeprefix(_PARTS), []
+                source = archive.extractfile(entry) if entry.isreg() and _is_known(name) else None
+                if source is None:
+                    raise BackupError("backup.damaged", f"it contains {entry.name!r}, which does not belong in a home")
+                if month := MONTH_NAME.match(name.removeprefix("keys/")):
+                    name, parts = f"keys/{month[1]}.db", [month[0]]
+                elif name != entry.name:
+                    parts = parse_parts(source.read(_LIST_BYTES_MAX), entry.name)
+                if only not in ("", name):
+                    continue
+                if parts:
+                    shared[name] = parts, place(name)
+                else:
+                    extract(place(name), source)
+    except tarfile.TarError as error:
+        raise BackupError("backup.damaged", f"it does not contain an archive: {error}") from None
+    return settings, shared
+
+
+def place_in(home: Home, config: Config) -> PathOf:
+    """Return where files of an archive belong in a home with these settings."""
+    folders = {DATA_KEYS: home.resolve(config.data_keys), TRADE: home.resolve(config.trade)}
+
+    def place(name: str) -> Path:
+        folder, _, rest = name.rpartition("/")
+        return folders.get(folder, home.path / folder) / rest
+
+    return place
+
+
+def _is_known(name: str) -> bool:
+    match = _NAME.match(name)
+    if match is None or name == _CONFIG:
+        return False
+    folder, rest = match.groups()
+    if folder == OWN_LOG:  # Only the first builds with a log wrote this folder.
+        return OWN_LOG_FILE.match(rest) is not None
+    return rest in _DATABASES if folder == TRADE else folder is not None or name in _FILES
+
+
+def _small_files(home: Home, config: Config) -> Iterator[tuple[str, Path]]:
+    """List the small files, settings first, because unpacking needs them."""
+    yield from ((name, home.path / name) for name in _FILES)
+    folders = {
+        "keys": home.key_file.parent,
+        DATA_KEYS: home.resolve(config.data_keys),
+        "logins": home.logins_folder,
+        "staff": home.staff_folder,
+    }
+    for folder, path in folders.items():
+        listed = {ROW_KEYS, UNPACKED_KEYS}
+        # Twice, because a running node of release 0.5.0 renames the key of a record when its block is committed.
+        for _ in range(2 if path.is_dir() else 0):
+            names = [name for name in Folder.of_others(path).names() if name not in listed and not name.startswith(".")]
+            listed.update(names)
+            yield from ((f"{folder}/{name}", path / name) for name in names if (path / name).is_file())

@@ -1,0 +1,644 @@
+"""Creates, verifies and restores backups of a home. The node may keep running while a backup is created.
+
+A member restores its own backup into a new home. A successor adopts the backup of the member that it replaces.
+"""
+
+import errno
+import os
+import re
+import shutil
+from collections.abc import Callable, Container, Sequence
+from contextlib import closing, nullcontext
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from itertools import groupby
+from pathlib import Path
+from secrets import token_hex
+from tempfile import TemporaryDirectory
+from typing import IO, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+from pyrage import x25519
+
+from caretrace.keys.encryption import BlobError, CommitmentMismatchError, decrypt_stream
+from caretrace.keys.keyfile import create_key_file, load_key_file, public_key
+from caretrace.keys.private_file import private_writer, write_private
+from caretrace.protocol.ids import IdKind
+from node.config import BucketSettings, Config, Home, parse_config
+from node.hospital.backup.archive import OpenKeys, PathOf, Progress, place_in, unpack, unpack_all, write_archive
+from node.hospital.backup.encryption import seal
+from node.hospital.backup.sets import (
+    OLD_KEY_FILE,
+    BackupError,
+    Backups,
+    BackupSet,
+    StoreCopy,
+    digest_of,
+    move_restored_log,
+    name_in_archive,
+    name_in_home,
+)
+from node.hospital.backup.shared_files import SharedFiles, damaged_parts, remove_unneeded_parts
+from node.hospital.backup.snapshots import SCRATCH
+from node.hospital.backup.store_copy import copy_store, damaged_store_files, remove_unneeded_store_files, restore_store
+from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.vault.errors import (
+    BlobDamagedError,
+    BlobNotFoundError,
+    VaultError,
+    VaultFullError,
+    VaultUnreachableError,
+)
+from node.hospital.vault.folder import BlobFolder, Folder
+from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, Inventory, kind_of_file, read_records
+from node.hospital.vault.mounts import MARKER, mounts_of
+from node.hospital.vault.rows import shared
+from node.hospital.vault.small_files import move_restored_files
+from node.hospital.vault.store import Store
+from node.hospital.vault.store_files import StoreFiles, StorePlace, count_records, has_row, is_unused
+from node.hospital.vault.tombstones import FILE as TOMBSTONES
+from node.hospital.vault.tombstones import TombstoneFile
+from node.hospital.vault.vault import Vault, without_checksums
+from storage.files import make_folder, note_lost_votes, rename_durably
+from storage.sqlite import damage_of
+
+# --- Creating ---------------------------------------------------------------------------------------------------------
+# Only what is new since the last backup is copied.
+
+
+_RECORD = re.compile(r"\A[0-9a-f]{64}\Z")
+_DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
+TIME_FORMAT = "%Y%m%dT%H%M%SZ"
+
+
+class CreatedBackup(Struct, frozen=True, kw_only=True):
+    """A new backup.
+
+    Attributes:
+        blobs, copied: how many ciphertexts belong to it, and how many of them are new.
+        damaged: lost or damaged ciphertext and files of this home, with the reason; the backup does not have them.
+        expired: old sets that were removed.
+        slot: the last row of the store that it has.
+    """
+
+    name: str
+    sealed_bytes: int
+    blobs: int
+    copied: int
+    damaged: dict[str, str]
+    expired: tuple[str, ...]
+    slot: int
+
+
+def create(
+    home: Home,
+    config: Config,
+    chain_id: bytes,
+    backups: Backups,
+    recipients: Sequence[x25519.Recipient],
+    now: datetime,
+    oldest: datetime,
+    progress: Progress,
+    *,
+    makes_room: bool = False,
+    thins: bool = False,
+) -> CreatedBackup:
+    """Create a set for the time ``now``, and remove sets that are older than ``oldest``.
+
+    With ``makes_room``, the oldest sets are removed one by one while the disk is full, but never the newest.
+    With ``thins``, those that ``thinned_out`` names are removed too, and of large logs only the changes are copied.
+
+    Raises:
+        BackupError: the folder has backups of another home, or is in use; or a database of the home cannot be copied.
+        KeyFileError: the home has lost its keys. Older backups, which have them, are kept.
+        VaultUnreachableError: a disk failed. What was copied is kept, and is not copied again.
+    """
+    name = now.strftime(TIME_FORMAT)
+    load_key_file(home.key_file)
+    _check_mounted(home, config)
+    place = StorePlace.of(home, config)
+    # The migration waits, so that no file becomes a row between the copies of both.
+    with backups.writing(), shared(place.keys) if place.keys.is_dir() else nullcontext():
+        _check_whose(backups, config.name, chain_id)
+        if name in backups.names():
+            raise BackupError("backup.busy", f"there is already a backup from this second: {name}")
+        gone: tuple[str, ...] = ()
+        made = None
+        while made is None:
+            try:
+                made = _write_set(home, config, chain_id, backups, recipients, now, progress, is_frequent=thins)
+            except (VaultFullError, OSError) as error:
+                backups.sealed_file(name).unlink(missing_ok=True)
+                if isinstance(error, OSError) and error.errno not in _DISK_FULL:
+                    raise
+                gone += _remove_oldest(backups, may=makes_room)
+        surplus = thinned_out(backups.names(), now) if thins else ()
+        expired = gone + _expire(backups, oldest.strftime(TIME_FORMAT), name, surplus)
+    return replace(made, expired=expired)
+
+
+def _write_set(
+    home: Home,
+    config: Config,
+    chain_id: bytes,
+    backups: Backups,
+    recipients: Sequence[x25519.Recipient],
+    now: datetime,
+    progress: Progress,
+    *,
+    is_frequent: bool,
+) -> CreatedBackup:
+    name, place = now.strftime(TIME_FORMAT), StorePlace.of(home, config)
+    logs = SharedFiles(backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None)
+    # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
+    lacks = _unusable_files(Inventory(home, config), now)
+    write = partial(write_archive, home=home, config=config, shared=logs, lacks=lacks)
+    digest, size_bytes = _seal_home(backups.sealed_file(name), recipients, write)
+    stored = None if is_unused(place) else copy_store(place, backups, recipients)
+    blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None)
+    content = BackupSet(
+        member=config.name,
+        chain_id=chain_id.hex(),
+        sealed_bytes=size_bytes,
+        sealed_sha256=digest,
+        vault=config.vault.url if isinstance(config.vault, BucketSettings) else "",
+        blobs=blobs,
+    )
+    if stored:
+        content = replace(content, schema="caretrace.backup-set/2", store=stored.copy)
+        copied, damaged = copied + stored.copied, damaged | stored.damaged
+    damaged |= {name_in_home(entry): why for entry, why in lacks.items()}
+    if missing := read_records(home.path / MISSING_RECORDS) - read_records(home.path / LOST_RECORDS):
+        damaged[MISSING_RECORDS] = f"the node has lost the records in this list: {len(missing)}"
+    if (home.path / TOMBSTONES).exists() and (why := damage_of(home.path / TOMBSTONES)):
+        damaged[TOMBSTONES] = f"it is damaged: {why}"
+    else:
+        TombstoneFile(backups.folder).add_all(TombstoneFile(home.path))
+    logs.save()
+    backups.save_lacks(name, lacks)
+    backups.save(name, content)
+    slot = max((each.last for each in stored.copy.segments), default=0) if stored else 0
+    return CreatedBackup(
+        name=name,
+        sealed_bytes=size_bytes,
+        blobs=content.ciphertexts,
+        copied=copied,
+        damaged=damaged,
+        expired=(),
+        slot=slot,
+    )
+
+
+def _unusable_files(inventory: Inventory, now: datetime) -> dict[str, str]:
+    """Return lost files and damaged keys by their names in an archive. Databases are checked when they are copied."""
+    keys = [name for name, _ in inventory.files() if name.startswith("keys/")]
+    found = dict.fromkeys(inventory.lost(f"{now:%Y-%m}"), "it is missing, or was replaced by another file")
+    found |= dict.fromkeys(inventory.damaged(keys), "it is damaged")
+    return {name_in_archive(name): why for name, why in found.items()}
+
+
+def _check_mounted(home: Home, config: Config) -> None:
+    """Refuse to back up a home without its disks: such backups would replace complete ones."""
+    for mount in mounts_of(home, config).values():
+        mount.require()
+
+
+def _check_whose(backups: Backups, member: str, chain_id: bytes) -> None:
+    if backups.names():
+        before = backups.outline(backups.newest())
+        if (before.member, before.chain_id) != (member, chain_id.hex()):
+            detail = f"{backups.folder} has the backups of {before.member}, of network {before.chain_id[:16]}"
+            raise BackupError("backup.other_home", detail)
+
+
+def _seal_home(
+    path: Path, recipients: Sequence[x25519.Recipient], write: Callable[[IO[bytes]], None]
+) -> tuple[str, int]:
+    """Write the sealed part; returns its digest and its length."""
+    try:
+        with private_writer(path, replace=False) as file:
+            seal(file, recipients, write)
+    except FileExistsError:
+        raise BackupError("backup.busy", f"there is already a backup from this second: {path.stem}") from None
+    except OSError as error:
+        # The error does not say which disk is full: the home's or that of the backups.
+        error.filename = error.filename or str(path)
+        raise
+    return digest_of(path), path.stat().st_size
+
+
+def _copy_vault(
+    home: Home, config: Config, backups: Backups, progress: Progress, store: StoreCopy | None
+) -> tuple[dict[str, int], int, dict[str, str]]:
+    """Copy new files of ciphertext; returns every blob with its length, how many are new, and which are damaged."""
+    if isinstance(config.vault, BucketSettings):
+        return {}, 0, {}
+    path, place = home.resolve(config.vault), StorePlace.of(home, config)
+    # An unmounted disk must not look like a hospital without records.
+    if not os.access(path, os.R_OK | os.X_OK):
+        raise VaultUnreachableError(f"{path} is missing, or cannot be read")
+    folder = BlobFolder(Folder.of_others(path))
+    keyed = _key_files(place)
+    source, target = Vault(folder), Vault(Folder(backups.folder / "vault"))
+    names, saved = folder.lengths(), BlobFolder(Folder.of_others(backups.folder / "vault")).lengths()
+    blobs = {name: without_checksums(length) for name, length in names.items() if saved.get(name) == length}
+    damaged: dict[str, str] = {}
+    copied = 0
+    for count, name in enumerate(sorted(names.keys() - blobs.keys()), len(blobs) + 1):
+        blob = bytes.fromhex(name)
+        try:
+            size_bytes, before = source.size_bytes(blob), target.find_size_bytes(blob) or 0
+            blobs[name] = max(size_bytes, before)
+            if size_bytes < before:
+                damaged[name] = "it is shorter than its backup"
+            elif size_bytes > before:
+                target.copy_from(source, blob, size_bytes)
+                copied += 1
+        except BlobNotFoundError:
+            continue  # Its record was just erased.
+        except BlobDamagedError as error:
+            damaged[name] = str(error)
+            del blobs[name]
+        progress(count, len(names))
+    # Count only keys that are still there: the others were erased meanwhile.
+    records = len(keyed & _key_files(place))
+    large = store.records - store.blobs if store else 0
+    if store and records + large > len(names):
+        with closing(StoreFiles(place, writable=False)) as files:
+            keys, small = count_records(files.reader)
+        large = min(large, keys - small)
+    records += large
+    if (lost := records - len(names)) > 0:
+        damaged[f"{lost} of {records + (store.blobs if store else 0)} records"] = (
+            "there is a data key but no ciphertext"
+        )
+    return blobs, copied, damaged
+
+
+def _key_files(place: StorePlace) -> set[str]:
+    """Return the data keys that are files of an earlier release, and not rows yet."""
+    names = {name for name in Folder.of_others(place.keys).names() if _RECORD.match(name)}
+    if not names or is_unused(place):
+        return names
+    with closing(StoreFiles(place, writable=False)) as files:
+        return {name for name in names if not has_row(files.reader, files.keys, name)}
+
+
+def _remove_oldest(backups: Backups, *, may: bool) -> tuple[str, ...]:
+    """Remove the oldest set to make room on a full disk; returns its name.
+
+    Raises:
+        BackupError: only the newest is left, or none may be removed.
+    """
+    whole = backups.names()
+    if may and whole and (spare := _dispensable(backups, whole[-1])):
+        return _expire(backups, min(name for name in whole if name > spare[0]), whole[-1])
+    free = shutil.disk_usage(backups.folder).free >> 20
+    detail = f"the disk of {backups.folder} is full: {free} MiB are free; it has {len(whole)} backups"
+    raise BackupError("backup.disk_full", detail) from None
+
+
+def _dispensable(backups: Backups, newest: str) -> list[str]:
+    """Return all sets except the newest, and those with the last copy of a file that the newest lacks."""
+    needed = {newest, *(backups.last_with(entry, newest) for entry in backups.lacks(newest))}
+    return [name for name in backups.names() if name not in needed]
+
+
+def thinned_out(names: Sequence[str], now: datetime) -> set[str]:
+    """Return the sets that may go: after an hour all but the first of each hour, and after a day of each day."""
+    hour_ago, day_ago = ((now - timedelta(hours=hours)).strftime(TIME_FORMAT) for hours in (1, 24))
+    periods = groupby(names, lambda name: name[: 8 if name < day_ago else 11 if name < hour_ago else None])
+    return {name for _, sets in periods for name in [*sets][1:]}
+
+
+def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] = ()) -> tuple[str, ...]:
+    """Remove ``surplus`` sets and those older than ``oldest``, and the files that no remaining set needs."""
+    expired = tuple(name for name in _dispensable(backups, newest) if name < oldest or name in surplus)
+    for name in expired:
+        backups.remove(name)
+    outlines = [backups.outline(name) for name in reversed(backups.names())]
+    unneeded, folder = set(backups.blobs()), Folder(backups.folder / "vault")
+    for outline in outlines:
+        # Usually the newest set needs them all.
+        if unneeded:
+            unneeded -= outline.blob_names()
+    for blob in unneeded:
+        folder.remove(blob)
+    remove_unneeded_parts(backups)
+    remove_unneeded_store_files(backups, outlines)
+    return expired
+
+
+# --- Verifying --------------------------------------------------------------------------------------------------------
+# Without the node's keys, every byte is verified. With them, every record is opened too.
+
+
+@dataclass(frozen=True, slots=True)
+class Findings:
+    """How much was checked, and the name and fault of each damaged set, ciphertext or record."""
+
+    sets: int
+    blobs: int
+    bad: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class OpenedRecords:
+    """How many records a set has, and which do not open, with the reason.
+
+    ``vault`` names the bucket with the large ciphertexts, which was not read; empty if the backup has it.
+    """
+
+    vault: str
+    records: int
+    bad: dict[str, str]
+
+
+def verify(backups: Backups, progress: Progress) -> Findings:
+    """Read everything, and compare it with the checksums and with each set's description.
+
+    Raises:
+        BackupError: a description is damaged itself.
+    """
+    bad = damaged_parts(backups) | damaged_store_files(backups)
+    sizes: dict[str, int] = {}
+    rows = 0
+    names = backups.names()
+    for name in names:
+        content = backups.load(name)
+        sizes |= content.blobs
+        rows = content.ciphertexts - len(content.blobs)
+        if digest_of(backups.sealed_file(name)) != content.sealed_sha256:
+            bad[name] = "its sealed part is missing or damaged"
+    for entry, why in backups.lacks(names[-1]).items() if names else ():
+        bad[name_in_home(entry)] = f"the newest backup lacks it, because {why}"
+    for count, (name, size_bytes) in enumerate(sizes.items(), 1):
+        blob = bytes.fromhex(name)
+        try:
+            for _ in backups.vault.pieces(blob, size_bytes):
+                pass
+        except (BlobNotFoundError, BlobDamagedError) as error:
+            bad[name] = str(error)
+        progress(count, len(sizes))
+    return Findings(len(names), len(sizes) + rows, bad)
+
+
+def open_records(
+    backups: Backups, name: str, identities: Sequence[x25519.Identity], open_keys: OpenKeys, progress: Progress
+) -> OpenedRecords:
+    """Open every record of a set like a reader, without a node. Its store is unpacked into a temporary folder.
+
+    Raises:
+        BackupError: the sealed part does not open, or contains something else.
+        KeyFileError: the node's keys in it do not open.
+    """
+    with TemporaryDirectory(prefix="caretrace-") as scratch:
+        home = Home(Path(scratch))
+        bad: dict[str, str] = {}
+        unpack_all(backups, name, identities, lambda _: home.path.joinpath, bad)
+        files = [load_key_file(path) for path in (home.key_file, *home.retired_key_files)]
+        secrets, content, place = open_keys(files), backups.load(name), StorePlace.unpacked_in(home.path)
+        bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := damage_of(path))}
+        if content.store:
+            bad |= restore_store(backups, content.store, identities, place)
+        with closing(Store(place)) as store:
+            data_keys = DataKeys(store, files[0].public["encryption"], secrets)
+            records, vault = {*data_keys.records()} - data_keys.half_erased(), Vault(backups.vault.files, store)
+            for count, record in enumerate(records, 1):
+                try:
+                    data_key = data_keys.get(record)
+                    if not content.vault or vault.is_row(data_key.blob):
+                        _open(vault, data_key)
+                except (BlobError, VaultError) as error:
+                    bad[IdKind.RECORD.id(record)] = str(error)
+                progress(count, len(records))
+    return OpenedRecords(content.vault, len(records), bad)
+
+
+def _open(vault: Vault, data_key: DataKey) -> None:
+    size_bytes = vault.size_bytes(data_key.blob)
+    try:
+        for _ in decrypt_stream(data_key.key, vault.pieces(data_key.blob, size_bytes), bytes(32)):
+            pass
+    except CommitmentMismatchError:
+        return  # Every byte is authentic. Whether it matches the ledger's commitment, only the ledger can say.
+
+
+# --- Restoring a member's own backup ----------------------------------------------------------------------------------
+# The backup has no ledger: the node fetches it from the other members. It also lacks the votes that this node has
+# signed, which only the others remember. So the node follows without voting until its organisation appoints new keys.
+
+
+_MARKER = "restoring"
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredHome:
+    """A restored home: its member, how many ciphertexts it has, and which ciphertexts and files it lacks, and why."""
+
+    member: str
+    blobs: int
+    missing: dict[str, str]
+    missing_files: dict[str, str]
+
+
+def restore(
+    backups: Backups,
+    name: str,
+    identities: Sequence[x25519.Identity],
+    home: Home,
+    progress: Progress,
+) -> RestoredHome:
+    """Restore a home from a set; after an interruption, the same command continues.
+
+    Raises:
+        BackupError: the home is not empty, or the set does not open. A folder without settings is not a home yet.
+        VaultFullError, VaultUnreachableError: a disk is full or failed.
+    """
+    content = backups.load(name)
+
+    def place_of(config: Config) -> PathOf:
+        _check_empty(home, config, name)
+        return place_in(home, config)
+
+    months: dict[str, str] = {}
+    settings = unpack_all(backups, name, identities, place_of, months)
+    move_restored_log(home.key_file.parent, home.own_log_folder)
+    move_restored_files(home.key_file.parent, *home.databases)
+    # Also those that came with newer sets.
+    TombstoneFile(home.path).add_all(TombstoneFile(backups.folder))
+    config = parse_config(settings, {})
+    missing, lost, place = {}, {}, StorePlace.of(home, config)
+    if isinstance(config.vault, str):
+        # The node's migration then makes rows of the small ones, and moves the others into subfolders.
+        missing = _fill_vault(Vault(Folder(home.resolve(config.vault))), backups.vault, content, progress)
+    if content.store:
+        lost = restore_store(backups, content.store, identities, place)
+        # Release 0.5.0 must take the folder for a missing disk, even before this release has run here.
+        (place.keys / MARKER).unlink(missing_ok=True)
+        mounts_of(home, config)["datakeys"].claim()
+    records = len(_key_files(place) if place.keys.is_dir() else ()) + (content.store.records if content.store else 0)
+    if isinstance(config.vault, str) and (count := records - content.ciphertexts) > 0:
+        lost[f"{count} of {records} records"] = "there is a data key but no ciphertext"
+    node_key = load_key_file(home.key_file).public["node"]
+    note_lost_votes(home.resolve(config.data), node_key, f"this home was restored from the backup {name}")
+    # One sync for everything: an older backup has a file for each of a million records.
+    os.sync()
+    # Last, so that a home with settings is complete.
+    write_private(home.config_file, settings, replace=True)
+    (home.path / _MARKER).unlink()
+    return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months)
+
+
+def restore_file(
+    backups: Backups, newest: str, identities: Sequence[x25519.Identity], home: Home, config: Config, name: str
+) -> tuple[str, Path | None, dict[str, str]]:
+    """Put one file back into the home of a stopped node, from the last set up to ``newest`` that has it.
+
+    Return that set, where the file that was in its place is now, and the part from which on it lacks changes.
+
+    Raises:
+        BackupError: no set has such a file, or the backups are of another member.
+    """
+    content, entry = backups.load(newest), name_in_archive(name)
+    if content.member != config.name:
+        raise BackupError("backup.other_home", f"{backups.folder} has the backups of {content.member}")
+    path, chosen = Inventory(home, config).path_of(name), backups.last_with(entry, newest)
+    if kind_of_file(name) is None or ".." in name or chosen is None:
+        raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
+    if path == home.key_file and path.exists() and not Inventory(home, config).damaged([name]):
+        raise BackupError("backup.not_found", f"{name} is intact, and a backup may have older keys: it stays")
+    _check_mounted(home, config)
+    make_folder(path.parent)
+    with TemporaryDirectory(prefix=SCRATCH, dir=path.parent) as scratch:
+        unpacked, missing = Path(scratch, path.name), dict[str, str]()
+        unpack(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
+        if not unpacked.exists():
+            why = "".join(missing.values()) or f"the backup {chosen} has no file {name}"
+            raise BackupError("backup.not_found", f"{why}: choose another backup with --set")
+        with unpacked.open("rb") as file:
+            os.fsync(file.fileno())
+        aside = home.path / "replaced" / f"{path.name}.{token_hex(4)}" if path.exists() else None
+        # SQLite would apply the old file's journal to the new one.
+        for ending in ("-wal", "-shm", "-journal", ""):
+            if aside and Path(f"{path}{ending}").exists():
+                make_folder(aside.parent)
+                shutil.move(f"{path}{ending}", f"{aside}{ending}")
+            Path(f"{path}{ending}").unlink(missing_ok=True)
+        rename_durably(unpacked, path)
+    Inventory(home, config).forget(name)
+    return chosen, aside, missing
+
+
+def _check_empty(home: Home, config: Config, name: str) -> None:
+    """Refuse to overwrite anything, except an interrupted restoration of the same set."""
+    marker = home.path / _MARKER
+    if marker.exists():
+        begun = marker.read_text()
+        if begun != name:
+            detail = f"{home.path} contains a part of the backup {begun}: restore that one, or remove the folder first"
+            raise BackupError("home.exists", detail)
+        return
+    vault = [config.vault] if isinstance(config.vault, str) else []
+    for place in (home.path, *map(home.resolve, (config.data, config.data_keys, config.trade, config.store, *vault))):
+        if place.exists() and not _is_empty(place):
+            raise BackupError("home.exists", f"{place} exists and is not empty")
+    home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_private(marker, name.encode(), replace=True)
+
+
+def _is_empty(path: Path) -> bool:
+    """Tell whether a folder has no file. New disks may be mounted in it, each with its ``lost+found``."""
+    return path.is_dir() and all(each.name == "lost+found" or _is_empty(each) for each in path.iterdir())
+
+
+def _fill_vault(vault: Vault, source: Vault, content: BackupSet, progress: Progress) -> dict[str, str]:
+    """Copy missing ciphertext of a set; returns what the backup lacks or has only damaged."""
+    missing = {}
+    for count, (name, size_bytes) in enumerate(content.blobs.items(), 1):
+        blob = bytes.fromhex(name)
+        try:
+            if vault.find_size_bytes(blob) != size_bytes:
+                vault.copy_from(source, blob, size_bytes)
+        except (BlobNotFoundError, BlobDamagedError) as error:
+            missing[name] = str(error)
+        progress(count, len(content.blobs))
+    return missing
+
+
+# --- Adopting another member's backup ---------------------------------------------------------------------------------
+# The node takes it in once it has succeeded that member, and may keep running meanwhile. Files of ciphertext go into
+# the vault, where they open nothing yet. Everything else waits in ``adopted/MEMBER.SET``.
+
+
+class AdoptedBackup(NamedTuple):
+    """The result. ``bucket`` is the object store with the ciphertext, if the backup has none."""
+
+    member: str
+    blobs: int
+    missing: dict[str, str]
+    bucket: str
+
+
+def adopt(
+    backups: Backups,
+    name: str,
+    identities: Sequence[x25519.Identity],
+    *,
+    home: Home,
+    chain_id: bytes,
+    own_name: str,
+    own_passphrase: bytes | None,
+    vault: Vault,
+    open_keys: OpenKeys,
+    progress: Progress,
+) -> AdoptedBackup:
+    """Adopt a set. After an interruption, or with a newer set, only the missing ciphertext is copied.
+
+    Raises:
+        BackupError: the set does not open, or is of this member or of another network.
+        KeyFileError: the old node's keys do not open.
+        VaultFullError, VaultUnreachableError: a disk is full or failed.
+    """
+    content = backups.load(name)
+    if content.chain_id != chain_id.hex():
+        raise BackupError("backup.other_home", f"{backups.folder} has backups of network {content.chain_id[:16]}")
+    if content.member == own_name:
+        detail = f"{backups.folder} has the backups of {own_name} itself: use caretrace restore or vault verify"
+        raise BackupError("backup.other_home", detail)
+    target = home.adopted_folder / f"{content.member}.{name}"
+    unpacked = Home(home.adopted_folder / f".{content.member}")
+
+    def place_of(config: Config) -> PathOf:
+        if config.name != content.member:
+            raise BackupError("backup.damaged", f"it is said to be of {content.member}, but is of {config.name}")
+        return unpacked.path.joinpath
+
+    home.adopted_folder.mkdir(mode=0o700, exist_ok=True)
+    shutil.rmtree(unpacked.path, ignore_errors=True)
+    unpacked.path.mkdir(mode=0o700)
+    try:
+        missing: dict[str, str] = {}
+        unpack_all(backups, name, identities, place_of, missing)
+        files = [load_key_file(path) for path in (unpacked.key_file, *unpacked.retired_key_files)]
+        secrets = open_keys(files)
+        # The old node's signing keys must not stay on this machine.
+        for path in unpacked.key_file.parent.glob("*.key"):
+            path.unlink()
+        lost = _fill_vault(vault, backups.vault, content, progress)
+        if content.store:
+            missing |= restore_store(backups, content.store, identities, StorePlace.unpacked_in(unpacked.path))
+        for secret in secrets:
+            if not (path := home.retired_key_file(public_key("encryption", secret))).exists():
+                create_key_file(path, "retired", {"encryption": secret}, own_passphrase)
+        TombstoneFile(home.path).add(content.member, TombstoneFile(backups.folder).of(content.member))
+        write_private(unpacked.path / OLD_KEY_FILE, files[0].public["encryption"], replace=True)
+        # One sync for everything: a backup may have a file for each of a million records.
+        os.sync()
+        if not target.exists():
+            unpacked.path.rename(target)
+    finally:
+        shutil.rmtree(unpacked.path, ignore_errors=True)
+    return AdoptedBackup(content.member, content.ciphertexts - len(lost), missing | lost, content.vault)

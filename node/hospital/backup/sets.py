@@ -1,0 +1,350 @@
+"""The files that record backups: the sets in a folder of backups, and the notes about them in a home.
+
+| name | content |
+|---|---|
+| ``vault/`` | the ciphertext of large records; each blob once, however many sets need it |
+| ``vault/rows/`` | the encrypted rows of the store, in segments; each row once |
+| ``datakeys/`` | the keys of these rows, in sealed pieces; sets share them |
+| ``sets/<time>.age`` | the secrets at that time, sealed: the node's keys, trade, settings |
+| ``sets/<time>.json`` | marks this set as complete, and lists its blobs, segments and pieces |
+| ``sets/<time>.months`` | lists the files of ``log/`` that this set needs, if there are any |
+| ``sets/<time>.lacks`` | lists the files of the home that were damaged or missing at that time, if there are any |
+| ``log/`` | the parts of the access log and of other growing files, sealed, each with its checksum; sets share them |
+"""
+
+import fcntl
+import os
+import re
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from hashlib import file_digest
+from pathlib import Path
+from typing import Annotated, Literal, TypeVar
+
+import msgspec
+
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.codec import MemberName
+from node.config import OWN_LOG_FILE, Home
+from node.hospital.vault.folder import BLOB_NAME, Folder
+from node.hospital.vault.rows import SEGMENTS
+from node.hospital.vault.vault import Vault
+from storage.files import make_folder
+
+T = TypeVar("T")
+
+DATA_KEYS, TRADE, OWN_LOG = "datakeys", "trade", "own_log"
+"""Folders in the sealed part of a set."""
+LOG_PREFIX = "own_log."
+"""A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
+OLD_KEY_FILE = "encryption.pub"
+"""In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
+SET_NAME = re.compile(r"\A[0-9]{8}T[0-9]{6}Z\Z")
+_FILE_OF_SET = re.compile(r"\A\.?([0-9]{8}T[0-9]{6}Z)\.")
+"""Matches the files of a set, and a file that was not written completely."""
+_BLOB_IN_JSON = re.compile("[0-9a-f]{32}")
+
+_Digest = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+_Blob = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+_Size = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class BackupError(Exception):
+    """A backup cannot be made, read, or restored.
+
+    Attributes:
+        code: stable, such as ``backup.not_found``.
+    """
+
+    def __init__(self, code: str, detail: str) -> None:
+        """Give the code and the reason."""
+        super().__init__(detail)
+        self.code = code
+
+
+class Segment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A file with the rows that follow the segment before, up to the slot ``last``. Its digest is its name."""
+
+    sha256: _Digest
+    size_bytes: _Size
+    last: _Size
+
+
+class KeyPiece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A sealed piece of the key file. ``content`` is a digest of its keys and recipients."""
+
+    sha256: _Digest
+    size_bytes: _Size
+    content: _Digest
+
+
+class StoreCopy(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The custody store in one set, and how many data keys and ciphertexts it has."""
+
+    id: _Blob
+    records: _Size
+    blobs: _Size
+    segments: list[Segment]
+    keys: list[KeyPiece]
+
+
+class BackupSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """One set: its member, the checksum of its sealed file, and the length of each ciphertext that belongs to it.
+
+    ``vault`` is empty, or names the bucket that has the large ciphertexts. Then this folder has none of them. A set
+    with a ``store`` has the second schema, which releases up to 0.5.0 refuse.
+    """
+
+    schema: Literal["caretrace.backup-set/1", "caretrace.backup-set/2"] = "caretrace.backup-set/1"
+    member: MemberName
+    chain_id: _Digest
+    sealed_bytes: _Size
+    sealed_sha256: _Digest
+    vault: str
+    blobs: dict[_Blob, _Size]
+    store: StoreCopy | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def ciphertexts(self) -> int:
+        """The number of its ciphertexts: files and rows."""
+        return len(self.blobs) + (self.store.blobs if self.store else 0)
+
+
+class _Part(msgspec.Struct, frozen=True, gc=False):
+    sha256: str
+
+
+class _StoreParts(msgspec.Struct, frozen=True):
+    id: str = ""
+    segments: list[_Part] = []
+    keys: list[_Part] = []
+
+
+class SetOutline(msgspec.Struct, frozen=True):
+    """Whose a set is, and which files it needs. Each backup reads this of all sets, so it is not checked in detail."""
+
+    member: str
+    chain_id: str
+    blobs: msgspec.Raw
+    store: _StoreParts = _StoreParts()
+
+    def blob_names(self) -> set[str]:
+        """Return the ids of its large ciphertexts."""
+        return set(_BLOB_IN_JSON.findall(str(self.blobs, "latin-1")))
+
+
+class Backups:
+    """A folder of backups of one home."""
+
+    def __init__(self, folder: Path) -> None:
+        """Use a folder; nothing is read or created yet."""
+        self.folder = folder
+
+    @property
+    def vault(self) -> Vault:
+        """The ciphertext in this folder, for reading."""
+        return Vault(Folder.of_others(self.folder / "vault"))
+
+    @property
+    def rows_folder(self) -> Path:
+        """Where the rows of the store are."""
+        return self.folder / "vault" / SEGMENTS
+
+    @property
+    def keys_folder(self) -> Path:
+        """Where the sealed keys of these rows are."""
+        return self.folder / DATA_KEYS
+
+    @property
+    def months_folder(self) -> Path:
+        """Where the parts of shared files are, such as the months of the access log."""
+        return self.folder / "log"
+
+    def months_file(self, name: str) -> Path:
+        """Return where the list of a set's months is. Earlier releases would refuse it in the set's description."""
+        return self.folder / "sets" / f"{name}.months"
+
+    def lacks(self, name: str) -> dict[str, str]:
+        """Return the files that a set lacks, by their names in its archive, each with the reason.
+
+        Raises:
+            BackupError: the list is damaged.
+        """
+        try:
+            return msgspec.json.decode(self._lacks_file(name).read_bytes(), type=dict[str, str])
+        except FileNotFoundError:
+            return {}
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise BackupError("backup.damaged", f"{self._lacks_file(name)} is damaged: {error}") from None
+
+    def save_lacks(self, name: str, lacks: Mapping[str, str]) -> None:
+        """Note these files. Earlier releases would refuse them in the set's description."""
+        if lacks:
+            write_private(self._lacks_file(name), msgspec.json.encode(lacks), replace=True)
+
+    def last_with(self, entry: str, name: str) -> str | None:
+        """Return the newest set up to ``name`` that does not lack a file."""
+        return next((each for each in reversed(self.names()) if each <= name and entry not in self.lacks(each)), None)
+
+    def _lacks_file(self, name: str) -> Path:
+        return self.folder / "sets" / f"{name}.lacks"
+
+    def blobs(self) -> list[str]:
+        """Return the ids of all ciphertext in this folder."""
+        folder = self.folder / "vault"
+        return [name for name in Folder.of_others(folder).names() if BLOB_NAME.match(name)] if folder.is_dir() else []
+
+    def names(self) -> list[str]:
+        """Return the names of all complete sets, oldest first."""
+        return sorted(path.stem for path in (self.folder / "sets").glob("*.json") if SET_NAME.match(path.stem))
+
+    def newest(self) -> str:
+        """Return the name of the newest set.
+
+        Raises:
+            BackupError: there is none.
+        """
+        names = self.names()
+        if not names:
+            raise BackupError("backup.not_found", f"{self.folder} contains no backup")
+        return names[-1]
+
+    def sealed_file(self, name: str) -> Path:
+        """Return where the sealed part of a set is."""
+        return self.folder / "sets" / f"{name}.age"
+
+    def load(self, name: str) -> BackupSet:
+        """Read the description of a set.
+
+        Raises:
+            BackupError: there is no such set, or its description is damaged.
+        """
+        if name not in self.names():
+            raise BackupError("backup.not_found", f"{self.folder} contains no backup {name}")
+        return self._decode(name, BackupSet)
+
+    def outline(self, name: str) -> SetOutline:
+        """Read the outline of one of the ``names``.
+
+        Raises:
+            BackupError: its description is damaged.
+        """
+        return self._decode(name, SetOutline)
+
+    def _decode(self, name: str, form: type[T]) -> T:
+        try:
+            return msgspec.json.decode(self._file(name).read_bytes(), type=form)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise BackupError("backup.damaged", f"{self._file(name)} is damaged: {error}") from None
+
+    def save(self, name: str, content: BackupSet) -> None:
+        """Mark a set as complete."""
+        write_private(self._file(name), msgspec.json.encode(content) + b"\n", replace=False)
+
+    def remove(self, name: str) -> None:
+        """Remove a set, but not its ciphertext and months, which other sets may need."""
+        self._file(name).unlink(missing_ok=True)
+        self.sealed_file(name).unlink(missing_ok=True)
+        self.months_file(name).unlink(missing_ok=True)
+        self._lacks_file(name).unlink(missing_ok=True)
+
+    @contextmanager
+    def writing(self) -> Iterator[None]:
+        """Create the folder and lock it for this process; remains of an interrupted backup are removed.
+
+        Raises:
+            BackupError: another process writes to it.
+        """
+        (self.folder / "sets").mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(self.folder / "sets", os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            whole = self.names()
+            for path in (self.folder / "sets").iterdir():
+                found = _FILE_OF_SET.match(path.name)
+                if found and (found[1] not in whole or path.name.startswith(".")):
+                    path.unlink()
+            yield
+        except BlockingIOError:
+            raise BackupError("backup.busy", f"another backup into {self.folder} is running") from None
+        finally:
+            os.close(descriptor)
+
+    def _file(self, name: str) -> Path:
+        return self.folder / "sets" / f"{name}.json"
+
+
+def digest_of(path: Path) -> str:
+    """Return the SHA-256 of a file of any length; empty if it is missing."""
+    try:
+        with path.open("rb") as file:
+            return file_digest(file, "sha256").hexdigest()
+    except FileNotFoundError:
+        return ""
+
+
+def name_in_home(entry: str) -> str:
+    """Return the usual path, in a home, of a file of an archive."""
+    name = entry.removeprefix("keys/")
+    if name.startswith(LOG_PREFIX):
+        return f"{OWN_LOG}/{name.removeprefix(LOG_PREFIX)}"
+    return name if name.endswith(".db") else entry
+
+
+def name_in_archive(name: str) -> str:
+    """Return the name that a file of a home has in an archive."""
+    if name.startswith(f"{OWN_LOG}/"):
+        return f"keys/{LOG_PREFIX}{name.removeprefix(f'{OWN_LOG}/')}"
+    return f"keys/{name}" if name.endswith(".db") and "/" not in name else name
+
+
+def move_restored_log(keys: Path, folder: Path) -> None:
+    """Move the access log's files from ``keys``, where a set has them, to their folder. No file is replaced."""
+    for path in sorted(keys.glob(f"{LOG_PREFIX}*.db")):
+        name = path.name.removeprefix(LOG_PREFIX)
+        if OWN_LOG_FILE.match(name) and not (folder / name).exists():
+            make_folder(folder)
+            shutil.move(path, folder / name)
+
+
+# --- Notes in the home ------------------------------------------------------------------------------------------------
+# ``backup create`` and ``restore`` leave these notes, so that the node can name what is due.
+
+
+class BackupNote(msgspec.Struct, frozen=True):
+    """When the last backup began, and the error code of the last attempt; empty if that succeeded.
+
+    ``slot`` is the last row of the store that the backup has.
+    """
+
+    made_ms: int | None = None
+    failure: str = ""
+    slot: int = 0
+
+
+def read_note(home: Home) -> BackupNote:
+    """Return the note about backups. A missing or damaged note says that no backup is known."""
+    try:
+        return msgspec.json.decode(_note_file(home).read_bytes(), type=BackupNote)
+    except (OSError, ValueError, msgspec.DecodeError):
+        return BackupNote()
+
+
+def write_note(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> None:
+    """Note an attempt. ``made_ms`` is None if it made no backup.
+
+    Raises:
+        OSError: the home takes no writes.
+    """
+    note = BackupNote(made_ms, failure, slot) if made_ms else msgspec.structs.replace(read_note(home), failure=failure)
+    write_private(_note_file(home), msgspec.json.encode(note), replace=True)
+
+
+def restored_file(home: Home) -> Path:
+    """Return the file that exists from a restoration until the node has checked all its records."""
+    return home.path / "restored"
+
+
+def _note_file(home: Home) -> Path:
+    return home.path / "backup.json"

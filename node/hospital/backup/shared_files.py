@@ -1,0 +1,291 @@
+"""Keeps the files that grow, such as the access log, in sealed parts that the sets of a folder share.
+
+A file's first part is a checked copy of all of it. An unchanged month needs only that. Frequent backups add parts with
+the changed pages of a large file, and begin again each day: so the sets that outlive thinning need no changes.
+SQLite can only check a whole file, so only the first backup of each hour checks the changes.
+"""
+
+import errno
+import re
+import tarfile
+from bisect import bisect_left
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from pathlib import Path
+from secrets import token_hex
+from typing import IO
+
+import msgspec
+from pyrage import x25519
+
+from caretrace.keys.private_file import private_writer, write_private
+from node.hospital.backup.encryption import opened, seal
+from node.hospital.backup.packing import (
+    DIGEST_BYTES,
+    add_entry,
+    apply_changes,
+    changed_offsets,
+    extract,
+    length_of,
+    page_digests,
+    write_changes,
+)
+from node.hospital.backup.sets import LOG_PREFIX, BackupError, Backups, digest_of, name_in_home
+from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, checked_copy, frozen
+from storage.sqlite import damage_of
+
+PART_NAME = re.compile(r"\A([a-z][a-z0-9_.-]{0,127})\.[0-9a-f]{32}\.age\Z")
+"""Matches the name of a part: the stem of its file, and digits. Those of a file at rest stand for its state."""
+MONTH_NAME = re.compile(rf"\A({re.escape(LOG_PREFIX)}[0-9]{{4}}-[0-9]{{2}})\.[0-9a-f]{{32}}\.age\Z")
+"""Matches the name of a part of a month of the access log."""
+AT_REST_S = 600
+"""How long a file must be unchanged. The time of a newer change does not prove that the change is complete."""
+LARGE_BYTES = 4 << 20
+_FILE_OF_PART = re.compile(r"\.[0-9a-f]{32}\.(?:age|json|pages)\b")
+# Not the keys of goods: nothing can replace them, so each backup checks them.
+_GROWING = re.compile(rf"\A(?:keys/{re.escape(LOG_PREFIX)}.*|trade/events\.db|logins/.*\.(?:jsonl|sealed))\Z")
+
+
+class _Checksum(msgspec.Struct, frozen=True):
+    sealed_bytes: int
+    sealed_sha256: str
+
+
+class SharedFiles:
+    """Adds the parts of one new set to ``log/``."""
+
+    def __init__(
+        self, backups: Backups, name: str, recipients: Sequence[x25519.Recipient], now_s: float, secret: bytes | None
+    ) -> None:
+        """Seal new parts to ``recipients``. With a ``secret`` of the home, copy only the changes of large files."""
+        self._backups = backups
+        self._name = name
+        self._recipients = recipients
+        self._sealed_to = sorted(map(str, recipients))
+        self._now_s = now_s
+        self._salt = sha256(msgspec.json.encode([secret, self._sealed_to])).digest() if secret else b""
+        self._chains: list[list[str]] = []
+        self._earlier: list[str] = []
+        today = [each for each in backups.names() if each[:8] == name[:8]]
+        self._is_first_of_hour = not any(each[:11] == name[:11] for each in today)
+        with suppress(BackupError):  # A damaged list is named when the new set is complete.
+            self._earlier = _parts_of(backups, today[-1:])
+
+    def keep(self, source: Path, entry: str) -> list[str]:
+        """Return the parts of a file, whose name in an archive is ``entry``; none if it belongs into the set itself.
+
+        A file at rest whose copy exists is not even opened.
+        """
+        state = _state_of(source) if _GROWING.match(entry) else []
+        is_at_rest = bool(state) and max(changed_ns for _, changed_ns in state) <= (self._now_s - AT_REST_S) * 1e9
+        mark = sha256(msgspec.json.encode([state, self._sealed_to])).hexdigest()[:32] if is_at_rest else None
+        whole = _part_name(entry, mark)
+        is_followed = self._salt and sum(size for size, _ in state) >= LARGE_BYTES and PART_NAME.match(whole)
+        if not (is_followed or (is_at_rest and MONTH_NAME.match(whole))):
+            return []
+        if _find_checksum(self._path(whole)):
+            chain = [whole]
+        else:
+            chain = (self._continue(source, entry) if is_followed else []) or self._begin(source, entry, whole)
+        self._chains.append(chain)
+        return chain
+
+    def save(self) -> None:
+        """Note which parts the set needs, for the commands that cannot open it."""
+        if names := [name for chain in self._chains for name in chain]:
+            write_private(self._backups.months_file(self._name), msgspec.json.encode(names), replace=True)
+        newest = {self._digests_file(chain[-1]) for chain in self._chains}
+        for path in {*self._backups.months_folder.glob("*.pages")} - newest:
+            path.unlink()
+
+    def _begin(self, source: Path, entry: str, name: str) -> list[str]:
+        """Add a copy of a whole file."""
+        with checked_copy(source) as file:
+            size_bytes = length_of(file)
+
+            def write(part: IO[bytes]) -> None:
+                with tarfile.open(fileobj=part, mode="w|") as archive:
+                    add_entry(archive, entry, file, size_bytes)
+
+            self._add(name, write, self._digests(file, size_bytes) if self._salt else [])
+        return [name]
+
+    def _continue(self, source: Path, entry: str) -> list[str]:
+        """Add the changes since the last set of today. Return no parts if that set has none to build on."""
+        chain = [name for name in self._earlier if PART_NAME.sub(r"\1", name) == Path(entry).stem]
+        before = self._find_digests(chain[-1]) if chain else b""
+        if not before or not all(_find_checksum(self._path(name)) for name in chain):
+            return []
+        with (checked_copy if self._is_first_of_hour else frozen)(source) as file:
+            size_bytes = length_of(file)
+            digests = self._digests(file, size_bytes)
+            offsets = changed_offsets(before, digests)
+            if not offsets and len(before) == len(digests) * DIGEST_BYTES:
+                return chain
+            name = _part_name(entry)
+
+            def write(part: IO[bytes]) -> None:
+                part.write(name.encode())
+                write_changes(file, size_bytes, offsets, part)
+
+            self._add(name, write, digests)
+        return [*chain, name]
+
+    def _add(self, name: str, write: Callable[[IO[bytes]], None], digests: Sequence[bytes]) -> None:
+        path = self._path(name)
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        _checksum_file(path).unlink(missing_ok=True)
+        with private_writer(path, replace=True) as file:
+            seal(file, self._recipients, write)
+        checksum = _Checksum(path.stat().st_size, digest_of(path))
+        write_private(_checksum_file(path), msgspec.json.encode(checksum), replace=True)
+        if joined := b"".join(digests):
+            write_private(self._digests_file(name), self._tag(joined) + joined, replace=True)
+
+    def _digests(self, file: IO[bytes], size_bytes: int) -> list[bytes]:
+        try:
+            return page_digests(file, size_bytes, self._salt)
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            raise DamagedFileError(UNREADABLE) from None
+
+    def _find_digests(self, name: str) -> bytes:
+        """Return the digests of a file's pages after a part; empty if they are lost, or were made with other keys."""
+        try:
+            noted = self._digests_file(name).read_bytes()
+        except FileNotFoundError:
+            return b""
+        tag, joined = noted[:DIGEST_BYTES], noted[DIGEST_BYTES:]
+        return joined if tag == self._tag(joined) else b""
+
+    def _tag(self, joined: bytes) -> bytes:
+        return sha256(self._salt + joined).digest()[:DIGEST_BYTES]
+
+    def _path(self, name: str) -> Path:
+        return self._backups.months_folder / name
+
+    def _digests_file(self, name: str) -> Path:
+        return self._path(name).with_suffix(".pages")
+
+
+def _part_name(entry: str, mark: str | None = None) -> str:
+    return f"{Path(entry).stem}.{mark or token_hex(16)}.age"
+
+
+def parse_parts(listed: bytes, origin: object) -> list[str]:
+    """Read a list of parts.
+
+    Raises:
+        BackupError: it is something else.
+    """
+    try:
+        names = msgspec.json.decode(listed, type=list[str])
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BackupError("backup.damaged", f"{origin} is damaged: {error}") from None
+    if not (names and all(map(PART_NAME.match, names))):
+        raise BackupError("backup.damaged", f"{origin} is damaged: it does not list files of log/")
+    return names
+
+
+def _parts_of(backups: Backups, names: Collection[str]) -> list[str]:
+    """Return the parts that some sets need, in their order."""
+    lists = (path for path in map(backups.months_file, names) if path.exists())
+    return [*dict.fromkeys(part for path in lists for part in parse_parts(path.read_bytes(), path))]
+
+
+def damaged_parts(backups: Backups) -> dict[str, str]:
+    """Read all parts that a set needs. Return those that are missing or damaged, with advice."""
+    paths = [backups.months_folder / name for name in sorted(_parts_of(backups, backups.names()))]
+    return {
+        f"{path.parent.name}/{path.name}": "it is missing or damaged; remove it, and the next backup copies its file"
+        for path in paths
+        if (checksum := _find_checksum(path)) is None or checksum.sealed_sha256 != digest_of(path)
+    }
+
+
+def remove_unneeded_parts(backups: Backups) -> None:
+    """Remove the parts that no set needs, and the remains of interrupted copies."""
+    needed = {Path(name).stem for name in _parts_of(backups, backups.names())}
+    for path in backups.months_folder.glob("*"):
+        if _FILE_OF_PART.search(path.name) and path.stem not in needed:
+            path.unlink()
+
+
+def assemble(
+    backups: Backups, entry: str, chain: Sequence[str], identities: Sequence[x25519.Identity], target: Path
+) -> dict[str, str]:
+    """Write a file from as many of its parts as give a sound one. Return the first part left out, with the reason."""
+    paths = [backups.months_folder / name for name in chain]
+
+    def fault_of(count: int) -> str:
+        try:
+            _unpack_whole(paths[0], entry, identities, target)
+            for path in paths[1:count]:
+                _unpack_changes(path, identities, target)
+        except BackupError as error:
+            return str(error)
+        # Changes were copied without a check, so they may have brought damage from the home.
+        damage = count > 1 and entry.endswith(".db") and damage_of(target)
+        return f"the file was damaged in the home: {damage}" if damage else ""
+
+    if not (why := fault_of(len(chain))):
+        return {}
+    sound = bisect_left(range(1, len(chain)), True, key=lambda count: bool(fault_of(count)))
+    if sound and not fault_of(sound):
+        why += f"; {name_in_home(entry)} lacks the changes of the last {len(chain) - sound} of {len(chain)} parts"
+    else:
+        target.unlink(missing_ok=True)
+    return {f"{backups.months_folder.name}/{chain[sound]}": why}
+
+
+@contextmanager
+def _opened_part(path: Path, identities: Sequence[x25519.Identity]) -> Iterator[IO[bytes]]:
+    if not path.is_file():
+        raise BackupError("backup.not_found", f"{path} is missing")
+    with path.open("rb") as file, opened(file, identities) as plain:
+        yield plain
+
+
+def _unpack_whole(path: Path, name: str, identities: Sequence[x25519.Identity], target: Path) -> None:
+    try:
+        with _opened_part(path, identities) as plain, tarfile.open(fileobj=plain, mode="r|") as archive:
+            entry = archive.next()
+            source = archive.extractfile(entry) if entry and entry.isreg() and entry.name == name else None
+            if source is None:
+                raise BackupError("backup.damaged", f"{path} does not contain {name_in_home(name)}")
+            extract(target, source)
+    except tarfile.TarError as error:
+        raise BackupError("backup.damaged", f"{path} does not contain an archive: {error}") from None
+
+
+def _unpack_changes(path: Path, identities: Sequence[x25519.Identity], target: Path) -> None:
+    with _opened_part(path, identities) as changes, target.open("r+b") as file:
+        if changes.read(len(path.name)) != path.name.encode():
+            raise BackupError("backup.damaged", f"{path} contains another part")
+        apply_changes(changes, file)
+
+
+def _state_of(source: Path) -> list[tuple[int, int]]:
+    """Return length and time of change of an SQLite file and its log of writes. Reading creates an empty log."""
+    state = []
+    # The log of writes first: SQLite moves its content to the main file, and then removes it.
+    for path in (source.with_name(f"{source.name}-wal"), source):
+        with suppress(FileNotFoundError):
+            if (found := path.stat()).st_size:
+                state.append((found.st_size, found.st_mtime_ns))
+    return state
+
+
+def _find_checksum(path: Path) -> _Checksum | None:
+    """Return the checksum of a sealed month; None unless the month is there with its full length."""
+    try:
+        checksum = msgspec.json.decode(_checksum_file(path).read_bytes(), type=_Checksum)
+        return checksum if checksum.sealed_bytes == path.stat().st_size else None
+    except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+def _checksum_file(path: Path) -> Path:
+    return path.with_suffix(".json")

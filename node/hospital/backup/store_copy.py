@@ -1,0 +1,351 @@
+"""Copies the custody store into a folder of backups, and makes a store from such a copy.
+
+Rows never change, so each is copied once. The key file says which rows count, so no list of deletions is needed. Only
+the key file is secret. It is sealed in pieces, which sets share, and an erased key expires with its last set.
+"""
+
+import os
+import sqlite3
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
+from hashlib import sha256
+from itertools import takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+import pyrage
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from nacl.utils import random
+from pyrage import x25519
+
+from caretrace.keys.private_file import private_writer, write_private
+from node.hospital.backup.sets import Backups, BackupSet, KeyPiece, Segment, SetOutline, StoreCopy, digest_of
+from node.hospital.vault.errors import RowDamagedError
+from node.hospital.vault.folder import shred
+from node.hospital.vault.rows import (
+    BLOB,
+    FIRST_SLOT,
+    KEY_BYTES,
+    NAMES_KEY,
+    NO_KEY,
+    SCHEMA,
+    RowKeys,
+    key_file_head,
+    kind_of,
+    open_row,
+    pack_rows,
+    shared,
+    tag_of,
+    unpack_rows,
+)
+from node.hospital.vault.store_files import (
+    StoreFiles,
+    StorePlace,
+    count_records,
+    create_database,
+    dead_slots,
+    join,
+    read_note,
+    store_errors,
+)
+from node.hospital.vault.store_repair import keep_row
+from storage.files import make_folder
+
+PIECE_BYTES = 256 << 10
+SEGMENT_BYTES = 32 << 20
+SMALL_SEGMENTS_MAX = 64
+"""Each backup adds a segment. So many small ones in a row are copied again, as one."""
+_KNOWN_SETS_MAX = 1000
+_EXPLAINED_SLOTS_MAX = 100_000
+
+
+# --- Copying ----------------------------------------------------------------------------------------------------------
+
+
+class CopiedStore(NamedTuple):
+    """A copy, the number of its ciphertexts that are new, and the damaged rows that it lacks."""
+
+    copy: StoreCopy
+    copied: int
+    damaged: dict[str, str]
+
+
+def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.Recipient]) -> CopiedStore:
+    """Copy a store as it is at one moment. Its node may keep running; only its erasures wait for the keys' copy.
+
+    Raises:
+        VaultError: the store cannot be read, its files do not belong together, or the disk of the backups is full.
+    """
+    with store_errors(), closing(StoreFiles(place, writable=False)) as files:
+        earlier = _set_to_continue(files.reader, backups)
+        database, rows = files.reader, _Rows(files, backups, earlier)
+        while rows.copy_segment(only_full=True):
+            pass
+        with shared(place.key_file):
+            with database:
+                database.execute("BEGIN")
+                dead = dead_slots(database, files.keys)
+                while rows.copy_segment(only_full=False):
+                    pass
+                rows.find_unlisted(dead)
+                records, blobs = count_records(database)
+            pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, earlier)
+        rows.check_keys(pieces)
+    copy = StoreCopy(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
+    # A set that lacks a row is not continued, so that each backup names the row until it is mended or erased.
+    if not rows.damaged:
+        # Without this note, as on a read-only disk, the next backup copies more.
+        with suppress(sqlite3.Error, OSError), SCHEMA.transaction(place.database) as database:
+            _note_set(database, copy)
+    return CopiedStore(copy, rows.blobs, rows.damaged)
+
+
+def _set_to_continue(database: sqlite3.Connection, backups: Backups) -> StoreCopy | None:
+    """Return the newest copy that this database knows. One that was restored or set back uses later slots again."""
+    known = {each for (each,) in database.execute("SELECT id FROM backups")}
+    name = next((each for each in reversed(backups.names()) if backups.outline(each).store.id in known), None)
+    return (backups.load(name).store or None) if name else None
+
+
+class _Rows:
+    """The rows of a new set."""
+
+    def __init__(self, files: StoreFiles, backups: Backups, continued: StoreCopy | None) -> None:
+        self._files = files
+        self._folder = backups.rows_folder
+        self.segments: list[Segment] = []
+        self.blobs = 0
+        self.damaged: dict[str, str] = {}
+        self._continued = continued
+        for segment in self._continued.segments if self._continued else ():
+            if not _is_there(self._folder, segment):
+                break
+            self.segments.append(segment)
+        small = [*takewhile(lambda each: each.size_bytes < SEGMENT_BYTES // 2, reversed(self.segments))]
+        if len(small) >= SMALL_SEGMENTS_MAX:
+            del self.segments[-len(small) :]
+        self._last_before = self.last
+
+    @property
+    def last(self) -> int:
+        return self.segments[-1].last if self.segments else FIRST_SLOT - 1
+
+    def copy_segment(self, *, only_full: bool) -> bool:
+        """Copy the next rows. Return False if there are none, or with ``only_full`` too few."""
+        rows, size_bytes = [], 0
+        query = "SELECT slot, sealed FROM items WHERE slot > ? ORDER BY slot"
+        with closing(self._files.reader.execute(query, (self.last,))) as cursor:
+            for row in cursor:
+                rows.append(row)
+                if (size_bytes := size_bytes + len(row[1])) >= SEGMENT_BYTES:
+                    break
+        if not rows or (only_full and size_bytes < SEGMENT_BYTES):
+            return False
+        data = pack_rows(row for row in rows if self._opens(*row))
+        self.segments.append(Segment(sha256=_keep(self._folder, data), size_bytes=len(data), last=rows[-1][0]))
+        return True
+
+    def find_unlisted(self, dead: Iterable[int]) -> None:
+        """Name the new rows that the index has, and that a damaged page of the table hides."""
+        if self._explains_new_slots(dead):
+            return
+        query = """SELECT slot FROM items AS entry INDEXED BY by_tag
+            WHERE slot > ? AND NOT EXISTS (SELECT 1 FROM items WHERE slot = entry.slot)"""
+        for (slot,) in self._files.reader.execute(query, (self._last_before,)):
+            self.damaged[f"row {slot}"] = "the store's index has it, but its table does not"
+
+    def _explains_new_slots(self, dead: Iterable[int]) -> bool:
+        """Tell whether each new slot is a listed or a removed row. That spares the search of the whole index."""
+        database, keys = self._files.reader, self._files.keys
+        commits, _, last = str(read_note(database, "last slot")).partition(" ")
+        if commits != str(read_note(database, "commits")) or not last.isdecimal():
+            return False
+        new = range(self._last_before + 1, max(int(last), self.last) + 1)
+        if new.stop - new.start > _EXPLAINED_SLOTS_MAX:
+            return False
+        listed = (slot for (slot,) in database.execute("SELECT slot FROM items WHERE slot > ?", (self._last_before,)))
+        return all(keys.key(slot) == NO_KEY for slot in {*new}.difference(listed, dead))
+
+    def check_keys(self, pieces: Sequence[KeyPiece]) -> None:
+        """Open the rows of earlier sets whose piece of the key file has changed. The change may be damage."""
+        checked = {piece.content for piece in self._continued.keys} if self._continued else set()
+        slots, query = PIECE_BYTES // KEY_BYTES, "SELECT slot, sealed FROM items WHERE slot BETWEEN ? AND ?"
+        for number, piece in enumerate(pieces):
+            if piece.content not in checked:
+                last = min((number + 1) * slots - 1, self._last_before)
+                for row in self._files.reader.execute(query, (number * slots, last)).fetchall():
+                    self._name_of(*row)
+
+    def _opens(self, slot: int, sealed: bytes) -> bool:
+        name = self._name_of(slot, sealed)
+        self.blobs += kind_of(name) == BLOB
+        return bool(name)
+
+    def _name_of(self, slot: int, sealed: bytes) -> str:
+        """Return the name of a row; empty if it does not open."""
+        try:
+            return open_row(self._files.keys.key(slot), sealed)[0]
+        except RowDamagedError as error:
+            # Otherwise it was just erased.
+            if self._files.reader.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall():
+                self.damaged[f"row {slot}"] = str(error)
+            return ""
+
+
+def _copy_keys(
+    keys: RowKeys,
+    last: int,
+    dead: Iterable[int],
+    backups: Backups,
+    recipients: Sequence[x25519.Recipient],
+    earlier: StoreCopy | None,
+) -> list[KeyPiece]:
+    sealed_to = " ".join(sorted(map(str, recipients))).encode()
+    known = {piece.content: piece for piece in earlier.keys} if earlier else {}
+    blanks: dict[int, list[int]] = {}
+    # A restored store gets its own first slots.
+    for slot in (*range(FIRST_SLOT), *dead):
+        number, place = divmod(slot * KEY_BYTES, PIECE_BYTES)
+        blanks.setdefault(number, []).append(place)
+    pieces, end = [], (last + 1) * KEY_BYTES
+    buffer = memoryview(bytearray(PIECE_BYTES))
+    for number, begin in enumerate(range(0, end, PIECE_BYTES)):
+        plain = buffer[: os.preadv(keys.descriptor, [buffer[: end - begin]], begin)]
+        for place in blanks.get(number, ()):
+            if place < len(plain):
+                plain[place : place + KEY_BYTES] = NO_KEY
+        piece = known.get(content := _fingerprint(plain, sealed_to))
+        if piece is None or not _is_there(backups.keys_folder, piece):
+            sealed = pyrage.encrypt(bytes(plain), list(recipients))
+            piece = KeyPiece(sha256=_keep(backups.keys_folder, sealed), size_bytes=len(sealed), content=content)
+        pieces.append(piece)
+    return pieces
+
+
+def _fingerprint(keys: memoryview, sealed_to: bytes) -> str:
+    """Return a value that changes with these keys, and reveals nothing of them.
+
+    Each backup reads all keys, and GMAC is ten times faster than SHA-256. Its own key need not be secret, because
+    nobody chooses the input. The hash hides its result, which is linear in the keys.
+    """
+    return sha256(AESGCM(bytes(16)).encrypt(bytes(12), b"", keys) + sealed_to).hexdigest()
+
+
+def _keep(folder: Path, data: bytes) -> str:
+    """Write a file under the digest of its content."""
+    make_folder(folder)
+    write_private(folder / (name := sha256(data).hexdigest()), data, replace=True)
+    return name
+
+
+def _is_there(folder: Path, part: Segment | KeyPiece) -> bool:
+    try:
+        return (folder / part.sha256).stat().st_size == part.size_bytes
+    except FileNotFoundError:
+        return False
+
+
+def _note_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
+    added = database.execute("INSERT INTO backups VALUES (?)", (copy.id,)).lastrowid or 0
+    database.execute("DELETE FROM backups WHERE rowid <= ?", (added - _KNOWN_SETS_MAX,))
+
+
+# --- Verifying and expiring -------------------------------------------------------------------------------------------
+
+
+def _needed_files(backups: Backups, sets: Sequence[BackupSet] | Sequence[SetOutline]) -> set[Path]:
+    copies = [each.store for each in sets if each.store]
+    segments = {each.sha256 for copy in copies for each in copy.segments}
+    pieces = {each.sha256 for copy in copies for each in copy.keys}
+    return {backups.rows_folder / name for name in segments} | {backups.keys_folder / name for name in pieces}
+
+
+def damaged_store_files(backups: Backups) -> dict[str, str]:
+    """Read all rows and keys that a set needs. Return the files that are missing or damaged, with advice."""
+    advice = "it is missing or damaged; remove it, and the next backup copies what the node still has of it"
+    needed = _needed_files(backups, [backups.load(name) for name in backups.names()])
+    damaged = (path for path in sorted(needed) if digest_of(path) != path.name)
+    return {str(path.relative_to(backups.folder)): advice for path in damaged}
+
+
+def remove_unneeded_store_files(backups: Backups, sets: Sequence[SetOutline]) -> None:
+    """Remove the rows and keys that none of ``sets`` needs, and the remains of interrupted copies."""
+    for path in {*backups.rows_folder.glob("*"), *backups.keys_folder.glob("*")} - _needed_files(backups, sets):
+        path.unlink()
+
+
+# --- Restoring --------------------------------------------------------------------------------------------------------
+
+
+def restore_store(
+    backups: Backups, copy: StoreCopy, identities: Sequence[x25519.Identity], place: StorePlace
+) -> dict[str, str]:
+    """Make a store from a copy, in place of what an interrupted call has left. Return the damaged files of the backup.
+
+    Everything that is not damaged is restored.
+
+    Raises:
+        VaultFullError, VaultUnreachableError: a disk is full or failed.
+    """
+    bad: dict[str, str] = {}
+
+    def read(path: Path) -> bytes:
+        data = path.read_bytes() if path.is_file() else b""
+        if sha256(data).hexdigest() != path.name:
+            bad[str(path.relative_to(backups.folder))] = "it is missing or damaged, so records or names are lost"
+        return data
+
+    with store_errors():
+        make_folder(place.keys)
+        place.remove_database()
+        shred([*place.keys.glob(f".{place.key_file.name}*")])
+        with private_writer(place.key_file, replace=True) as file:
+            for number, piece in enumerate(copy.keys):
+                try:
+                    plain = pyrage.decrypt(read(backups.keys_folder / piece.sha256), list(identities))
+                except pyrage.DecryptError as error:
+                    bad.setdefault(f"{backups.keys_folder.name}/{piece.sha256}", f"it does not open: {error}")
+                    plain = bytes(PIECE_BYTES)
+                file.seek(number * PIECE_BYTES)
+                file.write(plain)
+            file.seek(0)
+            file.write(key_file_head())
+        with closing(RowKeys(place.key_file, writable=True)) as keys, closing(create_database(place.database)) as rows:
+            # The index is built much faster at the end.
+            rows.execute("DROP INDEX by_tag")
+            for segment in copy.segments:
+                with rows:
+                    found = _living(keys, read(backups.rows_folder / segment.sha256), bad)
+                    rows.executemany("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", found)
+            try:
+                rows.executescript(SCHEMA.tables)
+            except sqlite3.IntegrityError:
+                _drop_doubles(rows, keys, bad)
+            if not bad:
+                _note_set(rows, copy)
+            join(rows, keys)
+    return bad
+
+
+def _drop_doubles(rows: sqlite3.Connection, keys: RowKeys, bad: dict[str, str]) -> None:
+    """Keep one row of each name, and build the index. A store with a damaged index may have written a name twice."""
+    doubled = "FROM items WHERE tag IN (SELECT tag FROM items GROUP BY tag HAVING count(*) > 1)"
+    with rows:
+        doubles = rows.execute(f"SELECT slot, tag, sealed {doubled}").fetchall()
+        rows.execute(f"DELETE {doubled}")
+    rows.executescript(SCHEMA.tables)
+    with rows:
+        for slot, tag, sealed in doubles:
+            name, _ = open_row(keys.key(slot), sealed)
+            keep_row(rows, slot, tag, name, sealed)
+            if name == NAMES_KEY:
+                bad[name] = "the store had two; names, numbers and objections that came after the second one are lost"
+
+
+def _living(keys: RowKeys, segment: bytes, bad: dict[str, str]) -> Iterable[tuple[int, bytes, bytes]]:
+    for slot, sealed in unpack_rows(segment):
+        if (key := keys.key(slot)) != NO_KEY:
+            try:
+                yield slot, tag_of(keys.index_key, open_row(key, sealed)[0]), sealed
+            except RowDamagedError as error:
+                bad[f"row {slot}"] = str(error)

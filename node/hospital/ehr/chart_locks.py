@@ -1,0 +1,94 @@
+"""Gives a patient's file to one task of the source at a time, with the list of what was copied into it."""
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from copy import copy
+from weakref import WeakValueDictionary
+
+import trio
+from msgspec.structs import replace
+
+from node.hospital.ehr.former_copies import FormerCopies
+from node.hospital.ehr.ingest import NO_FILE, Intake, Target
+from node.hospital.ehr.patients import EhrPerson
+from node.hospital.ehr.progress import Copies, ProgressStore
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers
+from node.ledger.contracts.entries import PEOPLE, Patient
+
+NOBODY = EhrPerson((), "")
+"""The person of a task that files nothing."""
+
+
+class Targets:
+    """The files of one member's patients."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        system: str,
+        numbers: PatientNumbers,
+        intake: Intake,
+        progress: ProgressStore,
+        former: FormerCopies,
+    ) -> None:
+        """``system`` is that of the hospital's numbers."""
+        self._context, self._system, self._numbers = context, system, numbers
+        self._intake, self._progress, self._former = intake, progress, former
+        self._locks = WeakValueDictionary[bytes, trio.Lock]()
+
+    async def numbers_of(self, patient: bytes) -> tuple[str, ...]:
+        """Return the numbers by which the EHR knows a patient. Those typed without a system are the hospital's."""
+        numbers = await in_thread(self._numbers.numbers_of, patient, reads_only=True)
+        parts = (each.rpartition("|") for each in numbers if self._numbers.may_identify(each))
+        own = (f"{self._system}|{value}" for system, _, value in parts if system in (self._system, DESK_SYSTEM))
+        return tuple(dict.fromkeys(own))
+
+    @asynccontextmanager
+    async def open(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[Target]:
+        """Wait for a file, and store what the task has filed. Its person lacks those who were separated from it."""
+        async with self._locks.setdefault(patient, trio.Lock()):
+            stored, numbers = await self._progress.copies(patient), await self.numbers_of(patient)
+            copies = self._current(patient, stored, numbers)
+            await in_thread(self._former.add_to, patient, copies)
+            labels = {each: person.number_of(each, self._system) for each in person.ids}
+            copies.patients |= labels
+            person = person.without({each for each, number in labels.items() if number in copies.separated})
+            try:
+                yield Target(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
+            finally:
+                # Also after an error: a record that this list lacks would not be withdrawn.
+                if copies != stored:
+                    with trio.CancelScope(shield=True):
+                        await self._progress.keep_copies(patient, copies)
+
+    async def withdraw(self, target: Target, name: str, record: str, belongs_to: bytes | None = None) -> bool:
+        """Withdraw the record of a resource, like ``Intake.withdraw``."""
+        was_current = await self._intake.withdraw(target.patient, record, belongs_to)
+        if before := target.copies.entries.get(name):
+            target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
+        return was_current
+
+    async def other_file(self, target: Target, numbers: Iterable[str]) -> bytes:
+        """Return the other file here that has one of some numbers, or ``NO_FILE``."""
+        owners = await in_thread(lambda: [*map(self._numbers.owner, numbers)], reads_only=True)
+        return next((each for each in owners if each and each != target.patient), NO_FILE)
+
+    def _current(self, patient: bytes, stored: Copies, numbers: tuple[str, ...]) -> Copies:
+        """Return a list that a task may change, without what new numbers or a new consent have outdated."""
+        entry = PEOPLE.get(self._context.state, patient)
+        consent = entry.newest_consent if isinstance(entry, Patient) else None
+        entries = copy(stored.entries)
+        if stored.numbers != numbers:
+            # Records may have left with a number, so everything is compared again.
+            entries = {name: replace(each, digest="") for name, each in entries.items()}
+        return replace(
+            stored,
+            numbers=numbers,
+            entries=entries,
+            consent=consent,
+            denied=copy(stored.denied) if consent == stored.consent else {},
+            patients=copy(stored.patients),
+            separated={number: each for number, each in stored.separated.items() if number not in numbers},
+        )

@@ -1,0 +1,89 @@
+"""Asks the EHR for one patient as the node would, and names what a reader would miss. It blocks, and stores nothing."""
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+from node.formats.analysis.bundles import PART_TYPES
+from node.formats.analysis.identity_keys import addresses_in
+from node.formats.fhir.patient_matching import demographics_of
+from node.hospital.ehr.demographic_search import find_by_birth
+from node.hospital.ehr.ehr import NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, Matches
+from node.hospital.ehr.patients import EhrPerson
+from node.hospital.ehr.searches import joined, search_kind
+
+
+class Check(NamedTuple):
+    """What came of one search. ``found`` is None if it has failed."""
+
+    search: str
+    found: int | None
+    problem: str | None
+
+
+def check_file(ehr: Ehr, person: EhrPerson) -> Iterator[Check]:
+    """Try each search, and read one resource of each type that the results refer to.
+
+    Raises:
+        EhrDownError: the EHR does not answer.
+    """
+    resources = dict[str, bytes]()
+    for kind, conditions in ehr.plan.conditions.items():
+        for condition in conditions:
+            check, found = _tried(f"{kind}?{condition}".rstrip("?"), partial(_search, ehr, person, kind, condition))
+            resources |= found
+            yield check
+        if all(conditions):
+            _, found = _tried(kind, partial(_search, ehr, person, kind, ""))
+            if missed := len(found.keys() - resources.keys()):
+                yield Check(
+                    kind, len(found), f"source.searches misses {missed} of them; list {kind} without parameters"
+                )
+    for kind, name in _referred(ehr, resources.values()).items():
+        yield _tried(f"{kind}/ID", partial(_read, ehr, name))[0]
+
+
+def check_emergency(ehr: Ehr, patient: dict[str, Any]) -> Check:
+    """Search for a patient by name and birth date.
+
+    Raises:
+        EhrDownError: the EHR does not answer.
+    """
+    if not (day := str(patient.get("birthDate", ""))):
+        return Check("Patient?birthdate", None, "this patient has no birth date; try another one")
+    try:
+        born, doubt = find_by_birth(ehr, day, demographics_of([patient]).name)
+    except EhrDownError:
+        raise
+    except EhrError as error:
+        return Check("Patient?birthdate", None, str(error))
+    if all(each["id"] != patient["id"] for each in born):
+        doubt = doubt or "it does not find this patient, so an emergency would not either"
+    return Check("Patient?birthdate", len(born), doubt or None)
+
+
+def _tried(search: str, ask: Callable[[], Matches]) -> tuple[Check, dict[str, bytes]]:
+    try:
+        found, doubt = ask()
+    except EhrDownError:
+        raise
+    except EhrError as error:
+        return Check(search, None, str(error)), {}
+    return Check(search, len(found), doubt or None), found
+
+
+def _search(ehr: Ehr, person: EhrPerson, kind: str, condition: str) -> Matches:
+    return joined(search_kind(ehr, kind, each, condition) for each in person.ids)
+
+
+def _read(ehr: Ehr, name: str) -> Matches:
+    if (content := ehr.read(name)) is None:
+        raise EhrRefusedError("a record refers to one that the EHR does not give")
+    return Matches({name: content}, "")
+
+
+def _referred(ehr: Ehr, contents: Iterable[bytes]) -> dict[str, str]:
+    """Return one Medication, Binary and Encounter that resources refer to, by type."""
+    names = (address.removeprefix(ehr.base).removeprefix("/") for each in contents for address in addresses_in(each))
+    found = {name.partition("/")[0]: name for name in names if NAME.fullmatch(name)}
+    return {kind: name for kind, name in found.items() if kind in (*PART_TYPES, "Encounter")}

@@ -1,0 +1,164 @@
+"""Answers how much of a patient's file this hospital has copied from its EHR, and has the rest copied."""
+
+from collections.abc import Collection, Mapping, Sequence
+
+import trio
+
+from caretrace.answers.gaps import RecordGap
+from node.config import SourceSettings
+from node.formats.fhir.search import DOCUMENT
+from node.hospital.ehr.ehr import Ehr
+from node.hospital.ehr.gap_messages import (
+    FRESH_KINDS,
+    FileCoverage,
+    Lack,
+    Question,
+    lack_of,
+    lacks_by_problems,
+    shown_gap,
+)
+from node.hospital.ehr.inventories import Inventories
+from node.hospital.ehr.progress import FileProgress, ProgressStore
+from node.hospital.ehr.refresh import Rereads
+from node.hospital.ehr.sync import Pulls
+from node.hospital.ehr.sync_triggers import ANY_TIME, Since, kinds_of, outdated
+from node.hospital.ehr.workers import FirstFacts, WholeFiles
+from node.hospital.member.context import MemberContext
+
+STALE_PERIODS = 2
+"""After so many periods of ``refresh_minutes`` without a comparison, searches call a file incomplete."""
+STUDY_POLL_S = 0.1
+
+
+class Coverage:
+    """Compares what readers may get of a file with what was copied."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        settings: SourceSettings,
+        ehr: Ehr,
+        pulls: Pulls,
+        progress: ProgressStore,
+        first: FirstFacts,
+        files: WholeFiles,
+        inventories: Inventories,
+    ) -> None:
+        """``first`` and ``files`` copy what is missing."""
+        self._context, self._settings, self._ehr, self._pulls, self._progress = context, settings, ehr, pulls, progress
+        self._first, self._files, self._inventories = first, files, inventories
+        self.rereads = Rereads(context, pulls, settings.fresh_seconds)
+
+    async def of(self, patient: bytes, question: Question) -> FileCoverage:
+        """Return what a file lacks, and have it copied first. So a consent that is older than the source counts.
+
+        Only the patient learns of what her own look has started, and nobody of what a study has.
+        """
+        pulls = self._pulls
+        if question.is_own:
+            pulls.occasions.demand(patient, pulls.occasions.kinds, self._just_now_ms() if question.is_export else 0)
+        if not (wanted := await pulls.wanted(patient, with_demands=question.is_own)):
+            return await self._unfollowed(patient, question)
+        progress = await self._progress.of(patient)
+        if self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress):
+            self.rereads.start(patient, self._to_reread(wanted, progress, FRESH_KINDS))
+            if not self._ehr.outage:
+                await self.rereads.wait(patient)
+            progress = await self._progress.of(patient)
+        # A file that has failed waits for its retry.
+        if self._due(wanted, progress) and not (patient in pulls.failures and patient in self._files.pending):
+            self._files.turns.urgent.add(patient)
+            self._first.want(patient)
+        old = self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress)
+        is_failing = bool(self._ehr.outage) or self.rereads.has_failed(patient)
+        return FileCoverage(
+            lacks=(
+                *self._lacks(patient, wanted, progress),
+                *lack_of("unreachable" if is_failing else "outdated", old, progress),
+            ),
+            read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in wanted),
+            is_rereading=bool(old) and not is_failing and self.rereads.is_worth_waiting(patient),
+        )
+
+    async def of_exports(self, patient: bytes, question: Question) -> FileCoverage | None:
+        """Answer for a hospital whose EHR gives only exports; None until it has imported one."""
+        if not await self._inventories.has_any():
+            return None
+        pulls = self._pulls
+        is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.obstacle(patient)
+        wanted = pulls.occasions.kinds if is_own else await pulls.wanted(patient)
+        if not wanted:
+            return await self._unfollowed(patient, question)
+        return await self._inventories.coverage(patient, [each for each in wanted if each not in self._ehr.plan.absent])
+
+    async def _unfollowed(self, patient: bytes, question: Question) -> FileCoverage:
+        """Answer for a file that is not kept in step."""
+        is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
+        return FileCoverage(lacks=await self._lacks_of_unfollowed(patient, is_own=question.is_own) if is_read else ())
+
+    async def _lacks_of_unfollowed(self, patient: bytes, *, is_own: bool = False) -> tuple[Lack, ...]:
+        return (Lack(cause, ()),) if (cause := await self._pulls.why_unfollowed(patient, is_own_look=is_own)) else ()
+
+    async def copy_for_study(
+        self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float
+    ) -> dict[bytes, list[RecordGap]]:
+        """Compare the participants' files with the EHR, and return the gaps of those that are incomplete.
+
+        No ``categories`` stand for all. After ``timeout_s`` the copying goes on, so a later export gets more.
+        """
+        kinds, since_ms = kinds_of(categories or None, self._pulls.occasions.kinds), self._just_now_ms()
+        if not self._settings.fhir:
+            exported = {each: await self.of_exports(each, Question(is_own=True)) for each in patients}
+            return self._shown({patient: each.lacks for patient, each in exported.items() if each}, kinds)
+        for patient in patients:
+            self._pulls.occasions.demand(patient, kinds, since_ms)
+        followed = [each for each in patients if await self._pulls.wanted(each)]
+        for patient in followed:
+            self._pulls.failures.pop(patient, None)
+        self._files.want(*followed)
+        wanted = dict.fromkeys(kinds, Since(0, since_ms))
+        with trio.move_on_after(timeout_s):
+            for patient in followed:
+                while patient in self._files.pending and self._is_copying(patient, wanted):  # noqa: ASYNC110
+                    await trio.sleep(STUDY_POLL_S)
+        # An older copy is no gap. Else the export of a study that is too large for the time could never be complete.
+        wanted, files = dict.fromkeys(kinds, ANY_TIME), await self._progress.load()
+        found = {each: self._lacks(each, wanted, files.get(each) or FileProgress()) for each in followed}
+        unfollowed = {each: await self._lacks_of_unfollowed(each) for each in patients if each not in found}
+        return self._shown({**found, **unfollowed}, kinds)
+
+    def _shown(self, found: Mapping[bytes, Sequence[Lack]], kinds: Collection[str]) -> dict[bytes, list[RecordGap]]:
+        gaps = {
+            patient: [shown_gap(self._context.member, each) for each in lacks if each.concerns(kinds)]
+            for patient, lacks in found.items()
+        }
+        return {patient: each for patient, each in gaps.items() if each}
+
+    def _is_copying(self, patient: bytes, wanted: Mapping[str, Since]) -> bool:
+        progress = self._progress.files.get(patient) or FileProgress()
+        return bool(self._due(wanted, progress)) and patient not in self._pulls.failures
+
+    def _lacks(self, patient: bytes, wanted: Mapping[str, Since], progress: FileProgress) -> list[Lack]:
+        is_failing = bool(self._ehr.outage) or patient in self._pulls.failures
+        return [
+            *lack_of("unreachable" if is_failing else "copying", self._due(wanted, progress), progress),
+            *lacks_by_problems(progress.problems),
+            *lack_of("not_copied", self._left_out(wanted), FileProgress()),
+        ]
+
+    def _left_out(self, wanted: Collection[str]) -> list[str]:
+        """Return the types that a reader may get, and that are not searched whole. A letter may be of any category."""
+        searched = {*self._pulls.kinds} & {*wanted} - {*self._ehr.plan.narrowed}
+        usual = (kind for kind in self._pulls.occasions.kinds if kind in wanted or kind == DOCUMENT)
+        return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
+
+    def _due(self, wanted: Mapping[str, Since], progress: FileProgress) -> list[str]:
+        return outdated(self._pulls.kinds, wanted, progress, self._pulls.fresh_since_ms(STALE_PERIODS))
+
+    def _to_reread(self, wanted: Mapping[str, Since], progress: FileProgress, kinds: Collection[str]) -> list[str]:
+        """Return those of some types that are read again for each reader, unless they are being copied anyway."""
+        copied = {*self._pulls.kinds} & {*wanted} - {*self._due(wanted, progress)}
+        return [kind for kind in FRESH_KINDS if kind in kinds and kind in copied]
+
+    def _just_now_ms(self) -> int:
+        return self._context.wall_ms() - self._settings.fresh_seconds * 1000

@@ -1,0 +1,84 @@
+"""Lets an emergency find a patient whom only the EHR knows. The search then registers them without a key."""
+
+import logging
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+import trio
+
+from node.formats.fhir.patient_matching import birth_dates, demographics_of, distance
+from node.hospital.ehr.demographic_search import find_by_birth
+from node.hospital.ehr.ehr import Ehr, EhrError
+from node.hospital.ehr.patients import EhrPerson, IdentityError, find_by_numbers
+from node.hospital.ehr.sync import ask
+from node.hospital.member.context import MemberContext
+from node.hospital.people.patient_index import PatientNames, Query
+from node.hospital.people.protections import marks_of_ehr
+from node.hospital.people.unclaimed import Registrar
+
+WAIT_S = 1.5
+"""The hospital that searches waits 3 s, and the registration comes after this."""
+
+log = logging.getLogger("caretrace.source")
+
+
+class Directory:
+    """The patients of one hospital's EHR."""
+
+    def __init__(
+        self, context: MemberContext, ehr: Ehr, system: str, names: PatientNames, registrar: Registrar
+    ) -> None:
+        """``system`` is that of the hospital's numbers."""
+        self._context, self._ehr, self._system = context, ehr, system
+        self._names, self._registrar = names, registrar
+
+    async def look_up(self, query: Query) -> bool:
+        """Store number and name of the patients who fit a search. Return False if the answer may lack somebody.
+
+        That is if the EHR has not answered in time or completely, or if a patient has no number of the hospital. A slow
+        EHR's answer is still stored, so the next search finds the patient.
+        """
+        try:
+            with trio.fail_after(WAIT_S):
+                return await ask(self._learn, query)
+        except trio.TooSlowError:
+            return False
+
+    def _learn(self, query: Query) -> bool:
+        today = datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
+        is_complete = True
+        try:
+            for day in birth_dates(query.birth_date, today) if query.name else ():
+                born, doubt = find_by_birth(self._ehr, day, query.name)
+                if doubt:
+                    is_complete = False
+                    log.warning("the EHR may have left patients out in an emergency; try: caretrace source test")
+                for each in born:
+                    if distance(query.name, demographics_of([each])) is not None:
+                        is_complete &= self._keep(EhrPerson((each,), self._ehr.base))
+            if value := query.number.removeprefix(f"{self._system}|").strip():
+                is_complete &= self._keep(find_by_numbers(self._ehr, [f"{self._system}|{value}"]))
+        except (IdentityError, EhrError) as error:
+            if error.code != "source.no_patient":
+                log.warning("the EHR has not answered a search for a patient in an emergency: %s", error.code)
+                return False
+        return is_complete
+
+    def _keep(self, person: EhrPerson) -> bool:
+        """Store a name under its number, and tell whether the patient has one.
+
+        Nothing is stored if the hospital has a name for one of the numbers, or must not register the patient.
+        """
+        numbers, stated, registrar = person.numbers(self._system), demographics_of(person.resources), self._registrar
+        # Each search reads the labels again, so the other members need not be told at once.
+        registrar.protections.note(numbers, marks_of_ehr(person.resources))
+        is_closed = registrar.protections.policy_for(numbers) == "closed" or registrar.is_forgotten(numbers)
+        if not numbers:
+            log.warning("an emergency has missed a patient of the EHR who has no number of patient_number_system")
+        elif not (is_closed or registrar.objections.find(numbers) or self._has_name(numbers)):
+            self._names.state(numbers[0], stated)
+        return bool(numbers)
+
+    def _has_name(self, numbers: Sequence[str]) -> bool:
+        """A file may have a number without a name: a typed name does not move with its number."""
+        return any(known and known.person.name for known in map(self._names.by_number, numbers))

@@ -1,0 +1,93 @@
+"""Finds what was copied for a file under another DID, or by a predecessor of this hospital.
+
+Only a file's list of copies tells which resource a record is. A record that it lacks would outlast its deletion in the
+EHR, and an undone merge would be followed again. Everything here blocks on the disk.
+"""
+
+from collections.abc import Iterable, Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.protocol.ids import IdKind
+from node.hospital.ehr.progress import COPIES, Copies, read_row
+from node.hospital.ehr.visits import Histories
+from node.hospital.member.context import MemberContext
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.vault.data_keys import DataKeys
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.record_state import load_versions
+
+_ADOPTED = "adoptedcopies"
+
+
+def adopt_source(old: DataKeys, own: DataKeys, patients: Iterable[bytes]) -> None:
+    """Keep a predecessor's visits and lists of copies. The lists count once this hospital reads the same EHR."""
+    Histories(own).adopt(old)
+    for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
+        _adopt(own, patient, _all_lists(old, patient))
+    # A file that nobody has read since it got a number is still listed under the number's former file.
+    numbers = PatientNumbers(old)
+    for patient in patients:
+        for number, source in numbers.former_files(patient):
+            left = [replace(each, numbers=(*each.numbers, number)) for each in _all_lists(old, source)]
+            _adopt(own, patient, [*_all_lists(old, patient), *left])
+
+
+def _adopt(own: DataKeys, patient: bytes, lists: list[Copies]) -> None:
+    others = [each for each in _adopted(own, patient) if each not in lists]
+    own.rows(_ADOPTED).put(patient, msgspec.msgpack.encode(lists + others))
+
+
+def _all_lists(data_keys: DataKeys, patient: bytes) -> list[Copies]:
+    return [*filter(None, [read_row(data_keys.rows(COPIES), patient, Copies)]), *_adopted(data_keys, patient)]
+
+
+def _adopted(data_keys: DataKeys, patient: bytes) -> list[Copies]:
+    return read_row(data_keys.rows(_ADOPTED), patient, list[Copies]) or []
+
+
+class FormerCopies:
+    """Completes the lists of one member's files."""
+
+    def __init__(self, context: MemberContext, data_keys: DataKeys, numbers: PatientNumbers, server: str) -> None:
+        """``server`` is the address of this hospital's EHR."""
+        self._context, self._data_keys, self._numbers, self._server = context, data_keys, numbers, server
+
+    def add_to(self, patient: bytes, copies: Copies) -> None:
+        """Add the records that a file has got from other lists, with what those know of the EHR's patients."""
+        for former in self._lists(patient, copies):
+            lacking = ((name, each) for name, each in former.entries.items() if name not in copies.entries)
+            # Without a server, the next delivery names the record. Adopted records have lost their sender's ids.
+            new = {
+                name: replace(each, digest="", server="", record=record, is_withdrawn=False)
+                for name, each in lacking
+                if (record := self._record_in(patient, each.record))
+            }
+            if new or not copies.patients:
+                copies.entries |= new
+                copies.patients = former.patients | copies.patients
+                copies.merged = [*copies.merged, *(each for each in former.merged if each not in copies.merged)]
+                separated = {number: each for number, each in former.separated.items() if number not in copies.numbers}
+                copies.separated = separated | copies.separated
+
+    def _lists(self, patient: bytes, own: Copies) -> Iterator[Copies]:
+        for did in dict.fromkeys((patient, *(source for _, source in self._numbers.former_files(patient)))):
+            if did != patient and (left := read_row(self._data_keys.rows(COPIES), did, Copies)):
+                yield left
+            for adopted in _adopted(self._data_keys, did):
+                # Another EHR has other resources under the same ids.
+                servers = {each.server for each in adopted.entries.values()} - {""}
+                if {*adopted.numbers} & {*own.numbers} and (not servers or self._server in servers):
+                    yield adopted
+
+    def _record_in(self, patient: bytes, record_id: str) -> str:
+        """Follow a record's moves into a file. Return its id there; empty if it has not arrived."""
+        state, record, seen = self._context.state, IdKind.RECORD.parse(record_id) if record_id else b"", set[bytes]()
+        while record and record not in seen and (entry := RECORDS.get(state, record)):
+            if entry.patient == patient:
+                return IdKind.RECORD.id(record)
+            seen.add(record)
+            move = self._numbers.record_move(record)
+            record = load_versions(state, move.result)[0] if move and move.result else b""
+        return ""

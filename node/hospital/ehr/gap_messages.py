@@ -1,0 +1,89 @@
+"""What hospitals ask and tell each other about the parts of a patient's file that are only in an EHR."""
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Annotated
+
+import msgspec
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.protocol.codec import Uint, Value
+from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_FILE, FileProgress, Problem
+from node.ledger.views.rendering import show_time_ms
+
+FRESH_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement")
+"""The types that the EHR is asked for again when somebody reads them."""
+REREAD_S = 2.0
+"""How long a reader waits for that."""
+
+_Kind = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z]{1,64}\Z")]
+Kinds = Annotated[tuple[_Kind, ...], msgspec.Meta(max_length=64)]
+"""FHIR types. None stand for all."""
+
+_CAUSES = {"source.partial": "withheld"}
+"""The cause of a gap, by the code of a problem with one type or entry. All other such problems are ``refused``."""
+
+
+class Lack(Value, frozen=True):
+    """A ``RecordGap`` as its hospital sends it. ``as_of_ms`` is 0 if a type was never read from the EHR."""
+
+    cause: Annotated[str, msgspec.Meta(pattern=r"\A[a-z_]{1,32}\Z")]
+    kinds: Kinds
+    as_of_ms: Uint = 0
+
+    def concerns(self, kinds: Collection[str]) -> bool:
+        """Tell whether resources of one of some types may be missing."""
+        return not self.kinds or any(kind in kinds for kind in self.kinds)
+
+
+class Question(Value, frozen=True, kw_only=True):
+    """What a reader wants of a file.
+
+    Attributes:
+        fresh: the types that are being read. Those of ``FRESH_KINDS`` must be current.
+        is_own: the patient looks, or somebody who reads for her. That is an occasion to copy the whole file.
+        is_export: she begins an export, so all types must be current.
+    """
+
+    fresh: Kinds = ()
+    is_own: bool = False
+    is_export: bool = False
+
+
+class FileCoverage(Value, frozen=True, kw_only=True):
+    """What a file lacks, and when each type was last read. ``is_rereading``: a current copy is about to come."""
+
+    lacks: Annotated[tuple[Lack, ...], msgspec.Meta(max_length=16)] = ()
+    read_ms: Annotated[tuple[tuple[_Kind, Uint], ...], msgspec.Meta(max_length=64)] = ()
+    is_rereading: bool = False
+
+
+def shown_gap(member: str, lack: Lack) -> RecordGap:
+    """Return a member's lack as readers get it."""
+    as_of = show_time_ms(lack.as_of_ms) if lack.as_of_ms else None
+    return RecordGap(member=member, cause=lack.cause, types=[*lack.kinds], as_of=as_of)
+
+
+def lack_of(cause: str, kinds: Sequence[str], progress: FileProgress) -> list[Lack]:
+    """Return the lack of some types, with the age of their copy. Return nothing for no types."""
+    return [Lack(cause, tuple(kinds), _read_at_ms(kinds, progress))] if kinds else []
+
+
+def _read_at_ms(kinds: Iterable[str], progress: FileProgress) -> int:
+    """Return when the oldest of some types was read from the EHR; 0 if one never was."""
+    return min((progress.readings[kind].time_ms if kind in progress.readings else 0 for kind in kinds), default=0)
+
+
+def lacks_by_problems(problems: Iterable[Problem]) -> list[Lack]:
+    """Return one lack for each cause among a file's problems."""
+    kinds = dict[str, dict[str, None]]()
+    for problem in problems:
+        if problem.code != STAY_UNREAD:
+            kinds.setdefault(_cause_of(problem), {})[problem.kind] = None
+    return [Lack(cause, () if WHOLE_FILE in each else tuple(each)) for cause, each in kinds.items()]
+
+
+def _cause_of(problem: Problem) -> str:
+    """A problem with the whole file is a doubt about the patient, unless the EHR has refused the search."""
+    if problem.kind == WHOLE_FILE and problem.code != "source.refused":
+        return "identity"
+    return _CAUSES.get(problem.code, "refused")

@@ -1,0 +1,297 @@
+"""Hands the resources of an EHR to the node's filing, and withdraws those that the EHR has deleted.
+
+The EHR's id names the record, as in a PUT. One refused resource holds up no other: it becomes a problem.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from hashlib import blake2b
+from typing import NamedTuple
+
+from caretrace.protocol.codes import category_of
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import REGISTERED_MAX
+from node.formats.analysis.bundles import PART_TYPES, BundleEntry, insert_parts
+from node.formats.analysis.classification import Classification, classify
+from node.formats.analysis.identity_keys import NO_FACTS, facts_of, file_parts, keyed, medicine_of, referred_first
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.patient_matching import PatientNames
+from node.hospital.ehr.patients import EhrPerson
+from node.hospital.ehr.progress import Copies, Copy, Problem, problem
+from node.hospital.member.custodian import why_refused
+from node.hospital.member.threads import in_thread
+from node.hospital.records.filing import COMMIT_S, Entry, Filing, FilingParts, FilingResult, Storing, Wishes
+from node.hospital.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, PatientFile
+from node.hospital.records.labels import LabelError
+from node.hospital.records.record_identity import How
+from node.hospital.records.uploads import About, DepositError
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.policy import UNDATED
+
+SYSTEM = "source"
+"""The sender of these records, as ``record import --system`` names others."""
+NEW = "new"
+NOT_PERMITTED = "record.not_permitted"
+NO_FILE = b""
+"""Stands for another person who has no file here."""
+PARCEL_BYTES_MAX = 8 << 20
+_TRANSIENT = (Obstacle.BUSY, Obstacle.TIMED_OUT)
+_DENIED = "the patient is registered at another hospital, and their consent does not let this one add it"
+_GO_ON = Wishes(goes_on=True)
+
+
+class Target(NamedTuple):
+    """The patient whose file is filled, the same person at the EHR, and what is known of the file.
+
+    ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
+    """
+
+    patient: bytes
+    person: EhrPerson
+    copies: Copies
+    answers: Mapping[str, str]
+    is_live: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Resource:
+    """A resource that is ready to be filed. ``lack`` says what did not come with it. ``patient`` is the EHR's id."""
+
+    type: str
+    content: bytes
+    source: str
+    name: str
+    filed: Classification
+    lack: str
+    patient: str
+
+
+class Tally(NamedTuple):
+    """The node's answer about each resource that it has taken, and the problems."""
+
+    answers: dict[str, str]
+    problems: list[Problem]
+
+
+def digest_of(content: bytes) -> str:
+    """Return what tells whether the EHR has changed a resource."""
+    return blake2b(content, digest_size=12).hexdigest()
+
+
+class Intake:
+    """Files the resources of one member's EHR."""
+
+    def __init__(self, parts: FilingParts) -> None:
+        """File them with a node's parts."""
+        self._parts = parts
+        self._filing, self._storing = Filing(parts), Storing(parts)
+
+    async def file(self, target: Target, resources: Mapping[str, bytes]) -> Tally:
+        """File resources by ``Type/id``, wait for the ledger, and note them in the target's ``copies``.
+
+        Binaries and Medications go into the resources that refer to them.
+
+        Raises:
+            FilingError, LabelKeyError, VaultError: nothing is wrong with the resources; try again later.
+        """
+        tally = Tally({}, [])
+        denied = {
+            name for name, digest in target.copies.denied.items() if digest_of(resources.get(name, b"")) == digest
+        }
+        tally.problems.extend(self.problem(name, NOT_PERMITTED, _DENIED) for name in denied)
+        ready = await in_thread(
+            self._prepare, target, {k: each for k, each in resources.items() if k not in denied}, tally
+        )
+        for parcel in _parcels(ready):
+            await self._deliver(target, parcel, resources, tally)
+        return tally
+
+    async def withdraw(self, patient: bytes, record: str, belongs_to: bytes | None = None) -> bool:
+        """Mark a record as entered in error, and wait for the ledger. Return False if it was not current.
+
+        If it ``belongs_to`` another patient, or to ``NO_FILE``, its earlier versions open for nobody either.
+        Raises the same errors as ``file``.
+        """
+        async with self._parts.turns.wait(patient):
+            file = await in_thread(PatientFile, self._parts.known, patient)
+            document = await in_thread(file.document, record)
+            if document is None or document.is_erased or (document.newest.withdrawn and belongs_to is None):
+                return False
+            if belongs_to is None:
+                about = About(patient=patient, categories=(), withdraws=True)
+                made, _ = await self._storing.register_again(file, record, about) or (None, b"")
+            else:
+                made = await self._storing.withdraw_misfiled(file, record, belongs_to or None)
+        if made and made.transaction and (refusal := await self._refusal(made.transaction)):
+            raise FilingError(Obstacle.CONFLICT, *refusal)
+        return made is not None
+
+    async def delivered_by(self, patient: bytes, numbers: Collection[str]) -> list[str]:
+        """Return the records of a file whose sender has named the patient by some numbers, and by no other of them."""
+
+        def find() -> list[str]:
+            known, file = self._parts.patient_numbers, PatientFile(self._parts.known, patient)
+            named, others = known.digests(numbers), known.digests({*known.numbers_of(patient)} - {*numbers})
+            records = [each.record for each in file.documents()]
+            deliveries = known.deliveries([version for each in records for version in file.ids(each)])
+            came_by = {each: deliveries.get(IdKind.RECORD.parse(each), frozenset()) for each in records}
+            return [each for each in records if came_by[each] & named and not came_by[each] & others]
+
+        return await in_thread(find) if numbers else []
+
+    async def is_frozen(self, patient: bytes) -> bool:
+        """Tell whether a file is frozen. Its holder may be an impostor, who would see each new record's category."""
+        return await in_thread(self._parts.closures.is_frozen, patient, reads_only=True)
+
+    async def lost_erasures(self, patient: bytes) -> list[str]:
+        """Return the erased records of a file whose facts are lost, so that the filing cannot recognise them."""
+        known = self._parts.known
+        lost = await in_thread(lambda: known.lost.of(patient, known.index_of(patient)))
+        return [known.first_of(each) for each in lost if known.is_erased(each)]
+
+    async def unreadable(self, target: Target, names: Collection[str]) -> list[str]:
+        """Open the current records of some copied resources. Return the resources whose record is lost or damaged."""
+
+        def find() -> list[str]:
+            file, lost = PatientFile(self._parts.known, target.patient), self._parts.known.lost
+            return [name for name in names if lost.among(file.current(target.copies.entries[name].record))]
+
+        return await in_thread(find)
+
+    async def find(self, name: str, server: str, system: str) -> list[tuple[bytes, str]]:
+        """Return patient and record of a resource that came from a server, or without one from a system."""
+        known, (kind, _, own_id) = self._parts.known, name.partition("/")
+        facts = facts_of({"resourceType": kind, "id": own_id}, system, f"{server}/{name}" if server else "")
+        records = await in_thread(lambda: known.elsewhere(keyed(facts, known.data_keys.digest)))
+        entries = ((RECORDS.get(self._parts.ledger.state, each), each) for each in records)
+        return [(entry.patient, known.first_of(record)) for entry, record in entries if entry]
+
+    def problem(self, entry: str, code: str, detail: object, candidates: Sequence[str] = ()) -> Problem:
+        """Return a problem that is found now."""
+        return problem(entry, code, detail, self._parts.wall_ms(), candidates)
+
+    def _prepare(self, target: Target, resources: Mapping[str, bytes], tally: Tally) -> list[_Resource]:
+        """Insert the parts, and decide how each resource is filed. This blocks."""
+        server, names, ready = target.person.server, target.person.names, list[_Resource]()
+        entries = [
+            BundleEntry(name.partition("/")[0], content, f"{server}/{name}", name)
+            for name, content in resources.items()
+        ]
+        try:
+            inserted = insert_parts(entries).contents
+        except (FhirError, ValueError, RecursionError) as error:
+            inserted = {}
+            tally.problems.append(self.problem(entries[0].type, "fhir.invalid", f"parts cannot be inserted: {error}"))
+        for place, entry in enumerate(entries):
+            if entry.type not in PART_TYPES:
+                try:
+                    whole = entry._replace(content=inserted.get(place, entry.content))
+                    ready.append(self._classified(whole, target.person, names))
+                except (FhirError, ValueError, RecursionError) as error:
+                    tally.problems.append(self.problem(entry.name, getattr(error, "code", "fhir.invalid"), error))
+        return [replace(each, filed=filed) for each, filed in zip(ready, file_parts(ready), strict=True)]
+
+    def _classified(self, entry: BundleEntry, person: EhrPerson, names: PatientNames) -> _Resource:
+        resource = parse_resource(entry.content)
+        filed = classify(resource, names, datetime.fromtimestamp(self._parts.wall_ms() / 1000, UTC).year + 1)
+        lack = "its medicine" if medicine_of(resource) == "" else "its document" if filed.missing else ""
+        return _Resource(
+            type=entry.type,
+            content=entry.content,
+            source=entry.source or "",
+            name=entry.name,
+            filed=filed,
+            lack="" if filed.is_withdrawn else lack,
+            patient=person.member_named(resource),
+        )
+
+    async def _deliver(
+        self, target: Target, parcel: Sequence[_Resource], resources: Mapping[str, bytes], tally: Tally
+    ) -> None:
+        """File a parcel. If it is refused, file its halves."""
+        erased = await self.lost_erasures(target.patient)
+        unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
+        wishes = _GO_ON._replace(named_by=target.copies.numbers)
+        try:
+            made = await self._filing.deliver([_entry(target, each, erased, unknown) for each in parcel], wishes)
+        except (FilingError, FhirError, DeliveryError, DepositError, LabelError) as error:
+            if isinstance(error, FilingError) and error.obstacle in _TRANSIENT:
+                raise
+            if isinstance(error, DepositError) or error.code.startswith("tx."):  # The node takes no call now.
+                raise FilingError(Obstacle.BUSY, error.code, str(error)) from None
+            if len(parcel) == 1:
+                tally.problems.append(self.problem(parcel[0].name, error.code, error))
+                return
+            await self._deliver(target, parcel[: len(parcel) // 2], resources, tally)
+            await self._deliver(target, parcel[len(parcel) // 2 :], resources, tally)
+            return
+        transactions = {each.deposited.transaction for each in made if each.deposited}
+        refusals = {each: await self._refusal(each) for each in transactions if each}
+        for resource, filed in zip(parcel, made, strict=True):
+            if refusal := refusals.get(filed.deposited.transaction or b"") if filed.deposited else None:
+                tally.problems.append(self.problem(resource.name, *refusal))
+                if refusal[0] == NOT_PERMITTED:
+                    target.copies.denied[resource.name] = digest_of(resources[resource.name])
+            else:
+                self._note(target, resource, filed, digest_of(resources[resource.name]), tally)
+
+    def _note(self, target: Target, resource: _Resource, filed: FilingResult, digest: str, tally: Tally) -> None:
+        if filed.answer == "ask":
+            tally.problems.append(self.problem(resource.name, "record.unclear", filed.why, filed.candidates))
+            return
+        if resource.lack and filed.answer != "erased":
+            digest = ""
+            detail = f"it was filed without {resource.lack}, which the EHR did not give"
+            tally.problems.append(self.problem(resource.name, "source.part_missing", detail))
+        tally.answers[resource.name] = filed.answer
+        is_gone = resource.filed.is_withdrawn or filed.answer == "erased"
+        target.copies.entries[resource.name] = Copy(
+            digest, filed.first, target.person.server, is_gone, resource.patient
+        )
+
+    async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
+        """Wait for a transaction. Return why the ledger has refused it, or None."""
+        refusal = await why_refused(self._parts.ledger, self._parts.commits, transaction, COMMIT_S)
+        if refusal and refusal[0].startswith("tx."):
+            raise FilingError(Obstacle.TIMED_OUT, *refusal)
+        return refusal
+
+
+def _parcels(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
+    """Yield resources in groups for one transaction each. A resource follows those that it refers to."""
+    parcel, size_bytes = list[_Resource](), 0
+    for each in (resources[place] for place in referred_first(resources)):
+        if parcel and (len(parcel) == REGISTERED_MAX or size_bytes + len(each.content) > PARCEL_BYTES_MAX):
+            yield parcel
+            parcel, size_bytes = [], 0
+        parcel.append(each)
+        size_bytes += len(each.content)
+    if parcel:
+        yield parcel
+
+
+def _entry(target: Target, resource: _Resource, erased: Collection[str], unknown: set[str]) -> Entry:
+    """``erased`` are the file's lost erasures. Of the ``unknown`` ones, its list of copies lacks the resource too."""
+    filed, answer = resource.filed, target.answers.get(resource.name, "")
+    first, last = (int(day.replace("-", "") or 0) for day in (filed.first_day, filed.last_day))
+    about = About(
+        patient=target.patient,
+        categories=tuple(filter(None, map(category_of, filed.categories))),
+        sensitivities=filed.labels,
+        days=(first, last) if first else UNDATED,
+        guessed=filed.guessed_labels,
+    )
+    before = target.copies.entries.get(resource.name)
+    # After the EHR has moved to another address, only this list knows that its ids are still the same.
+    record = before.record if before and (before.server != target.person.server or before.record in erased) else ""
+    how = How(
+        put="id",
+        record=record if answer in ("", NEW) else answer,
+        is_new=answer == NEW,
+        is_checked=target.is_live,
+        may_be=frozenset(unknown.difference(target.copies.ruled_out.get(resource.type, ()))),
+    )
+    delivery = Delivery(content=resource.content, resource=None, facts=NO_FACTS, about=about, how=how)
+    return Entry(delivery, SYSTEM, resource.source)

@@ -1,0 +1,239 @@
+"""Decides which of the EHR's patients a file may be filled from, and takes back what came from anybody else.
+
+Each of them must fit the file's name and birth date, or be merged with one who does. If the EHR undoes a merge, the
+other patient is *separated*: the file loses their number and their records, and has a gap until it was checked.
+"""
+
+import logging
+from collections.abc import Collection, Sequence
+from shlex import quote
+
+from node.formats.fhir.patient_matching import Name, Traits, demographics_of, traits_of
+from node.hospital.ehr.chart_locks import NOBODY, Targets
+from node.hospital.ehr.ingest import NO_FILE, Intake, Target
+from node.hospital.ehr.merged_restrictions import MergedRestrictions
+from node.hospital.ehr.patients import EhrPerson, IdentityError, is_replaced
+from node.hospital.ehr.progress import WHOLE_FILE, Problem, ProgressStore
+from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_index import DESK_SYSTEM, PatientNames, PatientNumbers
+
+STRANGER, UNMERGED = "source.stranger", "source.unmerged"
+_ANYBODY_ELSE = Traits((Name(frozenset("?"), frozenset("?")),), (("?",),), ("?",))
+"""Differs in each trait that is known of a patient."""
+_JOIN = "If they are one person, join them with: caretrace patient move-number"
+
+log = logging.getLogger("caretrace.source")
+
+
+class Merges:
+    """Compares the files of one member with the patients of its EHR.
+
+    Its methods may withdraw records, so they raise the errors of ``Intake.withdraw``.
+    """
+
+    def __init__(
+        self,
+        system: str,
+        numbers: PatientNumbers,
+        names: PatientNames,
+        intake: Intake,
+        targets: Targets,
+        progress: ProgressStore,
+        restrictions: MergedRestrictions,
+    ) -> None:
+        """``system`` is that of the hospital's numbers."""
+        self._system, self._numbers, self._names = system, numbers, names
+        self._intake, self._targets, self._progress = intake, targets, progress
+        self.restrictions = restrictions
+
+    async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[Problem]]:
+        """Return those of the patients that a file's numbers have found who are its person, and the open questions.
+
+        Raises:
+            IdentityError: none is, or that is not certain.
+        """
+        async with self._targets.open(patient, found, is_live=True) as target:
+            own, strangers = await self._sort(target)
+            current = {each.patient for each in target.copies.entries.values() if not each.is_withdrawn}
+            await self._withdraw_copies(target, current & {each for group in strangers for each in group.ids})
+            target.copies.merged = [group.ids for group in (*own, *strangers) if len(group.ids) > 1]
+            left = tuple(each for group in (*own, *strangers) for each in group.resources)
+            EhrPerson(left, found.server).require_one(target.copies.numbers)
+            person = target.person.without({*target.person.ids} - {each for group in own for each in group.ids})
+            target.copies.number = person.numbers(self._system)[0]
+            person, problems = await self._without_other_files(target, person)
+            problems += [self._stranger(target, group) for group in strangers]
+            await in_thread(self._names.note_death, patient, demographics_of(person.resources).death)
+            return person, problems + self._unchecked(target)
+
+    async def require_own(self, target: Target) -> list[Problem]:
+        """Check the patient of an export, and return the file's open questions.
+
+        Raises:
+            IdentityError: they are not the file's person.
+        """
+        if not target.person.ids:
+            raise IdentityError(UNMERGED, "this patient of the export was separated from the file")
+        await self._require_no_other_file(target, target.person)
+        if differences := await self._differences(target.patient, target.person, Traits()):
+            raise _unconfirmed(differences)
+        if death := demographics_of(target.person.resources).death:
+            await in_thread(self._names.note_death, target.patient, death)
+        return self._unchecked(target)
+
+    async def separate(self, patient: bytes, numbers: Collection[str], *, is_checked: bool = False) -> bool:
+        """Take the patient with some numbers out of a file. Return False if the file has nothing to do with them.
+
+        ``is_checked``: a person has checked the file. The caller makes sure that it keeps a number.
+        """
+        async with self._targets.open(patient, NOBODY, is_live=False) as target:
+            copies = target.copies
+            known = [each for each in numbers if each in (*copies.numbers, *copies.patients.values())]
+            known += [each for each in numbers if each in copies.separated]
+            if not known:
+                return False
+            await self._separate(target, known)
+            copies.separated |= dict.fromkeys(known if is_checked else (), True)
+            problems = self._unchecked(target)
+        async with self._progress.change(patient) as progress:
+            progress.problems = [each for each in progress.problems if each.entry not in map(_entry, known)]
+            progress.replace_problems((), problems)
+        return True
+
+    async def _sort(self, target: Target) -> tuple[list[EhrPerson], list[EhrPerson]]:
+        """Return the groups of merged patients who fit a file, and the others. Separate former merges."""
+        own, strangers, numbers = list[EhrPerson](), list[EhrPerson](), target.copies.numbers
+        groups = sorted(target.person.groups(), key=lambda each: each.rank(self._system, numbers))
+        for group in groups:
+            first = traits_of(own[0].resources) if own else Traits()
+            is_findable = bool(own) or not {*numbers}.isdisjoint(group.numbers(self._system))
+            fits = is_findable and not await self._differences(target.patient, group, first)
+            (own if fits else strangers).append(group)
+        if not own:
+            raise _unconfirmed(await self._differences(target.patient, (groups or [NOBODY])[0], Traits()))
+        for group in (*own[1:], *strangers):
+            others = [each for each in own if each is not group]
+            if any(_were_merged(target, group, each) for each in others):
+                kept = {number for each in others for number in each.numbers(self._system)[:1]}
+                labels = {*group.numbers(self._system), *(target.copies.patients[each] for each in group.ids)}
+                await self._separate(target, labels - kept, group.ids)
+                (own if group in own else strangers).remove(group)
+        return own, strangers
+
+    async def _differences(self, patient: bytes, group: EhrPerson, first: Traits) -> list[str]:
+        """Return why nobody in a group fits a file. ``first`` stands in for the traits that the file lacks."""
+        numbers = await in_thread(self._numbers.numbers_of, patient, reads_only=True)
+        known, differences = await self._numbers.differences(patient, numbers, _ANYBODY_ELSE), list[str]()
+        for traits in group.fullest_traits():
+            differences = await self._numbers.differences(patient, numbers, traits)
+            differences += [each for each in first.differences(traits) if each not in known]
+            if not differences:
+                break
+        return differences
+
+    async def _without_other_files(self, target: Target, person: EhrPerson) -> tuple[EhrPerson, list[Problem]]:
+        """Leave out the duplicates that still have a file of their own. Only a person joins two files."""
+        rest, problems = [], []
+        for each in person.resources:
+            numbers = EhrPerson((each,), person.server).numbers(self._system)
+            is_duplicate = is_replaced(each) and {*numbers}.isdisjoint(target.copies.numbers)
+            if is_duplicate and await self._numbers.compare(target.patient, numbers) == "another":
+                detail = f"the EHR has merged the patient {_value(numbers[0])}, who has another file here. {_JOIN}"
+                problems.append(self._intake.problem(_entry(numbers[0]), "patient.another", detail))
+            else:
+                rest.append(each)
+        person = person._replace(resources=tuple(rest))
+        await self._require_no_other_file(target, person)
+        return person, problems
+
+    async def _require_no_other_file(self, target: Target, person: EhrPerson) -> None:
+        if await self._numbers.compare(target.patient, person.numbers(self._system)) == "another":
+            detail = f"the EHR's patient also has a number of another patient here. {_JOIN}"
+            raise IdentityError("patient.another", detail)
+
+    async def _separate(self, target: Target, numbers: Collection[str], ids: Collection[str] = ()) -> None:
+        """Withdraw what came from a patient, and then take their numbers away. So an interrupted call is repeated."""
+        copies = target.copies
+        gone = {*ids, *(each for each, number in copies.patients.items() if number in numbers)}
+        await self._withdraw_copies(target, gone)
+        leaving = await in_thread(self._with_companions, target.patient, numbers)
+        for record in await self._intake.delivered_by(target.patient, leaving):
+            await self._intake.withdraw(target.patient, record, NO_FILE)
+        await self.restrictions.take_back(numbers, {*copies.numbers} - {*numbers})
+        await in_thread(self._unlink, leaving)
+        copies.numbers = await self._targets.numbers_of(target.patient)
+        copies.merged = [[each for each in group if each not in gone] for group in copies.merged]
+        if new := [each for each in numbers if each not in copies.separated]:
+            copies.separated |= dict.fromkeys(sorted(new), False)
+            log.warning("a patient of the EHR was taken out of another person's file; see: caretrace source problems")
+
+    async def _withdraw_copies(self, target: Target, ids: Collection[str]) -> None:
+        """Close what came from some of the EHR's patients, also what the EHR has deleted since."""
+        for name, each in [*target.copies.entries.items()]:
+            if each.patient in ids:
+                owner = await self._targets.other_file(target, [target.copies.patients.get(each.patient, "")])
+                await self._targets.withdraw(target, name, each.record, owner)
+
+    def _with_companions(self, patient: bytes, numbers: Collection[str]) -> list[str]:
+        """Return a file's spellings of some numbers, and the other numbers that came only with them. This blocks."""
+        listed, spellings = self._numbers.numbers_of(patient), {f"{DESK_SYSTEM}|{_value(each)}" for each in numbers}
+        leaving = [each for each in listed if each in numbers or each in spellings]
+        staying = [
+            each for each in listed if each.startswith((f"{self._system}|", DESK_SYSTEM)) and each not in leaving
+        ]
+        kept = {*staying, *self._numbers.companions(staying, only_ids=False)}
+        return [*(each for each in self._numbers.companions(leaving, only_ids=False) if each not in kept), *leaving]
+
+    def _unlink(self, numbers: Sequence[str]) -> None:
+        # The name under these numbers may be that of the file's person.
+        self._names.forget(numbers)
+        for each in numbers:
+            self._numbers.unlink(each)
+
+    def _stranger(self, target: Target, group: EhrPerson) -> Problem:
+        numbers = [each for each in group.numbers(self._system) if each in target.copies.numbers]
+        number = numbers[0] if numbers else target.copies.patients[group.ids[0]]
+        detail = (
+            f"the EHR's patient {_value(number)} has another name or birth date, so their records are left out. "
+            f"If it is the same person, confirm their name with: caretrace patient name. If not, run: "
+            f"{_command(target, number)}"
+        )
+        return self._intake.problem(_entry(number), STRANGER, detail)
+
+    def _unchecked(self, target: Target) -> list[Problem]:
+        """Return a problem for each separated patient. Its candidates are the records that were withdrawn."""
+        copies, problems = target.copies, []
+        for number in (each for each, is_checked in copies.separated.items() if not is_checked):
+            theirs = (each for each in copies.entries.values() if copies.patients.get(each.patient) == number)
+            records = [each.record for each in theirs if each.is_withdrawn]
+            detail = (
+                f"the EHR has undone the merge with the patient {_value(number)}, and the node has withdrawn their "
+                f"records. Check the file for records that came without a number, then run: {_command(target, number)}"
+            )
+            problems.append(self._intake.problem(_entry(number), UNMERGED, detail, records))
+        return problems
+
+
+def _were_merged(target: Target, one: EhrPerson, other: EhrPerson) -> bool:
+    return any({*group} & {*one.ids} and {*group} & {*other.ids} for group in target.copies.merged)
+
+
+def _unconfirmed(differences: Sequence[str]) -> IdentityError:
+    detail = (
+        f"this hospital knows the number with another {' and '.join(differences) or 'patient'} than the EHR. "
+        "If it is the same person, confirm it with: caretrace patient name"
+    )
+    return IdentityError("patient.unconfirmed", detail)
+
+
+def _command(target: Target, number: str) -> str:
+    own = next((each for each in target.copies.numbers if each != number), number)
+    return f"caretrace source pull {quote(_value(own))} --other-person {quote(_value(number))}"
+
+
+def _entry(number: str) -> str:
+    return f"{WHOLE_FILE}/{_value(number)}"
+
+
+def _value(number: str) -> str:
+    return number.partition("|")[2]

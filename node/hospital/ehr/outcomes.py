@@ -1,0 +1,63 @@
+"""Reads the OperationOutcomes of an EHR: its words, and whether they mean that results are missing."""
+
+from collections.abc import Iterator
+from typing import Any
+
+from node.formats.fhir.elements import values_at
+from node.formats.fhir.patient_matching import one_line
+
+WORDS_MAX = 3
+_WITHHOLDING = {"suppressed", "forbidden", "security", "incomplete", "too-costly", "timeout", "throttled", "transient"}
+_HARMLESS = {"informational", "not-found"}
+_EPIC_SYSTEM = ".7.2.657369"
+"""Each Epic installation has its own OID for its messages. All end like this."""
+_EPIC_HARMLESS = {"4101", "4119", "4122"}
+"""No results; the general note that comes with most answers; an unknown parameter was ignored."""
+_HARMLESS_WORDS = ("returns no results", "may not contain the entire record", "unknown parameter", "_count")
+
+Json = dict[str, Any]
+
+
+def issues_of(outcome: Json) -> list[Json]:
+    """Return the issues of an OperationOutcome, the errors first."""
+    issues = [each for each in values_at(outcome, "issue") if isinstance(each, dict)]
+    return sorted(issues, key=lambda each: not is_error(each))
+
+
+def is_error(issue: Json) -> bool:
+    """Tell whether an issue reports a failure."""
+    return issue.get("severity") in ("error", "fatal")
+
+
+def withholds(issue: Json) -> bool:
+    """Tell whether an issue says that results are missing."""
+    return is_error(issue) or str(issue.get("code")) in _WITHHOLDING
+
+
+def may_withhold(issue: Json) -> bool:
+    """Tell whether results may be missing. A warning counts unless it is known to be harmless."""
+    if withholds(issue):
+        return True
+    if issue.get("severity") == "information" or str(issue.get("code")) in _HARMLESS:
+        return False
+    codings = (each for each in values_at(issue, "details.coding") if isinstance(each, dict))
+    if epic := {str(each.get("code")) for each in codings if str(each.get("system")).endswith(_EPIC_SYSTEM)}:
+        return not epic <= _EPIC_HARMLESS
+    words = " ".join(_texts(issue, "diagnostics", "details.text", "details")).lower()
+    return not any(each in words for each in _HARMLESS_WORDS)
+
+
+def words_of(issue: Json) -> str:
+    """Return the most specific text of an issue."""
+    return one_line(next(_texts(issue, "diagnostics", "details.text", "details.coding.display", "details", "code"), ""))
+
+
+def reason_in(answer: Json) -> str:
+    """Return the words of an OperationOutcome or of an OAuth error, as the end of a sentence."""
+    oauth = map(one_line, _texts(answer, "error", "error_description", "detailedmessage"))
+    words = [*filter(None, dict.fromkeys((*oauth, *map(words_of, issues_of(answer)))))]
+    return f": {'; '.join(words[:WORDS_MAX])}" if words else ""
+
+
+def _texts(element: Json, *paths: str) -> Iterator[str]:
+    return (each for path in paths for each in values_at(element, path) if isinstance(each, str) and each)

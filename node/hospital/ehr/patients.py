@@ -1,0 +1,227 @@
+"""Finds a person among the EHR's patients by the hospital's numbers. It all blocks."""
+
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from itertools import chain
+from typing import Any, NamedTuple
+
+from node.formats.analysis.identity_keys import short_name, without_version
+from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.patient_matching import (
+    PatientNames,
+    Traits,
+    contained_in,
+    is_placeholder,
+    merged_ids,
+    merged_numbers,
+    merged_with,
+    numbers_of,
+    references_of,
+    same_people,
+    traits_of,
+)
+from node.hospital.ehr.ehr import NAME, Ehr, EhrError, EhrRefusedError, by_identifier
+
+MERGES_MAX = 64
+
+Json = dict[str, Any]
+
+
+class IdentityError(Exception):
+    """It is not certain which of the EHR's patients is meant, so nothing is copied. ``code`` is stable."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        """Give the code, and say what a person must check."""
+        super().__init__(detail)
+        self.code = code
+
+
+class EhrPerson(NamedTuple):
+    """The Patient resources of one person at a server. There are several after a merge.
+
+    ``strangers`` are the ids of other people, whatever a link of these resources still says.
+    """
+
+    resources: tuple[Json, ...]
+    server: str
+    strangers: frozenset[str] = frozenset()
+
+    @property
+    def ids(self) -> list[str]:
+        """The ids under which the EHR may have records."""
+        return [str(each["id"]) for each in self.resources]
+
+    @property
+    def names(self) -> PatientNames:
+        """All names by which a resource may refer to the person."""
+        ids = frozenset(self.ids).union(*map(merged_ids, self.resources)) - self.strangers
+        numbers = frozenset[tuple[str, str]]().union(*map(numbers_of, self.resources))
+        # Without addresses, a reference by the whole address counts too: EHRs behind a proxy write their inner one.
+        return PatientNames(ids, identifiers=numbers)
+
+    def numbers(self, system: str) -> list[str]:
+        """Return the hospital's numbers of the person, as ``system|value``: first those that are in use."""
+        current = sorted(self.resources, key=is_replaced)
+        listed = [each for one in current for each in values_at(one, "identifier") if isinstance(each, dict)]
+        listed.sort(key=lambda each: each.get("use") == "old")
+        found = (f"{system}|{each['value']}" for each in listed if each.get("system") == system and "value" in each)
+        return [each for each in dict.fromkeys(found) if not is_placeholder(each)]
+
+    def number_of(self, own_id: str, system: str) -> str:
+        """Return the number that one of the patients uses. Without one, it is ``|Patient/id``."""
+        alone = self.without({*self.ids} - {own_id})
+        return next(iter(alone.numbers(system)), f"|Patient/{own_id}")
+
+    def rank(self, system: str, numbers: Sequence[str]) -> int:
+        """Return how early the person comes in a file's numbers. A number in use counts before a former one."""
+        in_use = {self.number_of(each, system) for each in self.ids}
+        listed = [*(each in in_use for each in numbers), *(each in self.numbers(system) for each in numbers), True]
+        return listed.index(True)
+
+    def without(self, ids: Collection[str]) -> "EhrPerson":
+        """Return the person without some patients who are other people."""
+        rest = tuple(each for each in self.resources if str(each["id"]) not in ids)
+        return EhrPerson(rest, self.server, self.strangers.union(ids))
+
+    def groups(self) -> list["EhrPerson"]:
+        """Split the patients into those whom the EHR has merged.
+
+        A patient who is still in use, and has no link, is not merged just because another one claims to replace them.
+        """
+        replaced = [each for each in self.resources if is_replaced(each)]
+        ids, numbers = {*chain(*map(merged_ids, replaced))}, {*chain(*map(merged_numbers, replaced))}
+        unlinked = (each for each in self.resources if _is_unmerged(each))
+        alone = [each for each in unlinked if str(each["id"]) not in ids and numbers.isdisjoint(numbers_of(each))]
+        linked = [each for each in self.resources if each not in alone]
+        groups = [[linked[place] for place in places] for places in same_people([(each, ()) for each in linked])]
+        return [EhrPerson(tuple(group), self.server) for group in (*groups, *([each] for each in alone))]
+
+    def fullest_traits(self) -> list[Traits]:
+        """Return the traits of the patients who state the most. A duplicate without a name would fit anybody."""
+        counted = [
+            (bool(each.names) + bool(each.births), each) for each in (traits_of([one]) for one in self.resources)
+        ]
+        most = max((count for count, _ in counted), default=0)
+        return [each for count, each in counted if count == most]
+
+    def member_named(self, resource: Json) -> str:
+        """Return the id of the patient to whom a resource refers; empty if it does not say which."""
+        if len(self.resources) == 1:
+            return self.ids[0]
+        for each in sorted(self.resources, key=is_replaced, reverse=True):
+            names = PatientNames(frozenset({str(each["id"])}), identifiers=numbers_of(each))
+            if any(names.judge(named, contained_in(resource)) == "this" for _, named in references_of(resource)):
+                return str(each["id"])
+        return ""
+
+    def require_one(self, numbers: Sequence[str]) -> None:
+        """Check that each number belongs to one person at most.
+
+        Raises:
+            IdentityError: patients who are not merged share a number.
+        """
+        people = same_people([(each, ()) for each in self.resources])
+        for system, _, value in (each.partition("|") for each in numbers):
+            count = sum(any((system, value) in numbers_of(self.resources[at]) for at in each) for each in people)
+            if count > 1:
+                detail = f"the EHR has {count} patients with the number {value}; merge them there, or correct a number"
+                raise IdentityError("source.several_patients", detail)
+
+
+def is_replaced(patient: Json) -> bool:
+    """Tell whether a Patient was merged into another one."""
+    return "replaced-by" in values_at(patient, "link.type")
+
+
+def successor_of(patient: Json) -> str:
+    """Return the Patient into which one was merged, as ``Patient/id``; empty if it names none."""
+    return next(iter(_linked(patient, "replaced-by")), "")
+
+
+def find_by_numbers(ehr: Ehr, numbers: Sequence[str]) -> EhrPerson:
+    """Return the patient who has one of the hospital's numbers, with the patients that are merged with them.
+
+    Raises:
+        IdentityError: the EHR has nobody with these numbers, or several people with one of them.
+        EhrError: it does not answer.
+    """
+    person = find_candidates(ehr, numbers)
+    person.require_one(numbers)
+    return person
+
+
+def find_candidates(ehr: Ehr, numbers: Sequence[str], merged: Iterable[Sequence[str]] = ()) -> EhrPerson:
+    """Return all patients that numbers and links lead to. They may be several people.
+
+    ``merged`` are groups of ids that were merged before. Their members come too, so that an undone merge shows.
+
+    Raises:
+        IdentityError: the EHR has nobody with these numbers, or too many.
+        EhrError: it does not answer.
+    """
+    found = {str(each["id"]): each for number in numbers for each in _with_number(ehr, number)}
+    if not found:
+        values = " or ".join(each.partition("|")[2] for each in numbers)
+        raise IdentityError("source.no_patient", f"the EHR has no patient with the number {values}")
+    waiting = [*found.values()]
+    for each in waiting:
+        new = {str(other["id"]): other for other in _merged_with(ehr, each, found) if str(other["id"]) not in found}
+        found |= new
+        waiting += new.values()
+        if len(found) > MERGES_MAX:
+            raise IdentityError("source.several_patients", f"the EHR has merged more than {MERGES_MAX} patients")
+    for own_id in [each for group in merged if found.keys() & {*group} for each in group if each not in found]:
+        with suppress(EhrRefusedError):
+            content = ehr.read(f"Patient/{own_id}")
+            if content and (_is_unmerged(former := _parsed(content)) or merged_with(former)):
+                found[own_id] = former
+    return EhrPerson(tuple(found.values()), ehr.base)
+
+
+def _with_number(ehr: Ehr, number: str) -> list[Json]:
+    system, _, value = number.partition("|")
+    # Some servers ignore a parameter that they do not know, or compare only its beginning.
+    return [each for each in _patients(ehr, by_identifier("Patient", number)) if (system, value) in numbers_of(each)]
+
+
+def _merged_with(ehr: Ehr, patient: Json, found: dict[str, Json]) -> Iterable[Json]:
+    """Yield the patients that a patient's links name in either direction, unless they were ``found`` already."""
+    for name in _linked(patient, "replaced-by"):
+        if name.partition("/")[2] not in found and (content := ehr.read(name)):
+            yield _parsed(content)
+    for name in _linked(patient, "replaces"):
+        try:
+            if name.partition("/")[2] not in found and (content := ehr.read(name)):
+                yield _parsed(content)
+        except EhrRefusedError:
+            # Some EHRs hide a duplicate, or answer with the survivor. The searches by its id show what it has kept.
+            yield {"resourceType": "Patient", "id": name.partition("/")[2], "active": False}
+    for system, value in sorted(merged_numbers(patient)):
+        if system and not any((system, value) in numbers_of(each) for each in found.values() if each is not patient):
+            yield from _with_number(ehr, f"{system}|{value}")
+
+
+def _is_unmerged(patient: Json) -> bool:
+    return patient.get("active") is not False and not merged_with(patient)
+
+
+def _patients(ehr: Ehr, query: str) -> list[Json]:
+    matches = ehr.search(query)
+    if matches.doubt:
+        raise EhrRefusedError(matches.doubt)
+    return [*map(_parsed, matches.resources.values())]
+
+
+def _parsed(content: bytes) -> Json:
+    try:
+        resource: Json = parse_resource(content)
+    except (FhirError, ValueError, RecursionError) as error:
+        raise EhrError(f"a Patient of the EHR cannot be read: {error}") from None
+    return resource
+
+
+def _linked(patient: Json, kind: str) -> Iterable[str]:
+    links = (each for each in values_at(patient, "link") if isinstance(each, dict) and each.get("type") == kind)
+    names = (short_name(without_version(str(name))) for each in links for name in values_at(each, "other.reference"))
+    return [each for each in names if NAME.fullmatch(each) and each.startswith("Patient/")]

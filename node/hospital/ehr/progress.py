@@ -1,0 +1,229 @@
+"""Stores what the node has copied of each patient's file, and what it has refused. It stores no content.
+
+The rows are sealed, and backups have them (docs/spec/store.md). A lost row only costs a comparison of the whole file.
+"""
+
+import logging
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
+from copy import deepcopy
+from typing import TypeVar
+
+import msgspec
+import trio
+
+from node.hospital.ehr.visits import Histories
+from node.hospital.member.threads import in_thread
+from node.hospital.vault.data_keys import DataKeys, SealedRows
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+
+PROBLEMS_MAX = 100
+"""How many problems of one type are listed for a patient."""
+WHOLE_FILE = "Patient"
+"""The type of a problem that stops the whole file."""
+STAY_UNREAD = "source.stay_unread"
+EXPORT_FAILED = "source.export_failed"
+NOT_EXPORTED = "source.not_exported"
+HOSPITAL = b"hospital"
+"""Stands for the patient in problems that have none, such as a refused message."""
+COPIES = "sourced"
+"""The kind of the rows with ``Copies``."""
+
+T = TypeVar("T")
+
+log = logging.getLogger("caretrace.source")
+
+
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that the EHR has and the patient's file lacks. ``entry`` is ``Type/id``, or a type for a whole search.
+
+    ``candidates`` are the records that a question is about.
+    """
+
+    entry: str
+    code: str
+    detail: str
+    time_ms: int
+    candidates: tuple[str, ...] = ()
+
+    @property
+    def kind(self) -> str:
+        """The type of the entry."""
+        return self.entry.partition("/")[0]
+
+
+def problem(entry: str, code: str, detail: object, time_ms: int, candidates: Sequence[str] = ()) -> Problem:
+    """Return a problem whose texts are safe on a terminal. They may quote the EHR."""
+
+    def shown(text: str) -> str:
+        return " ".join("".join(each if each.isprintable() else " " for each in text[:600]).split())
+
+    return Problem(entry=shown(entry), code=code, detail=shown(str(detail)), time_ms=time_ms, candidates=(*candidates,))
+
+
+class Reading(msgspec.Struct, frozen=True, array_like=True):
+    """The moment at which the last finished search for a type began: height, time, and the type's ``notices``."""
+
+    height: int
+    time_ms: int
+    notices: int
+
+
+class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """How far one patient's file is in step.
+
+    Attributes:
+        notices: how often each type was reported as changed.
+        is_requested: an operator wants the file, whether or not anybody may read it.
+        answers: a person's answers to questions, by entry: a record, or ``new``.
+        searched_ids: the EHR's patients whom the ``readings`` are about; none if it was not certain who is meant.
+        parts_read_ms: when the Binaries and Medications of each type were last read.
+    """
+
+    readings: dict[str, Reading] = {}
+    notices: dict[str, int] = {}
+    problems: list[Problem] = []
+    is_requested: bool = False
+    answers: dict[str, str] = {}
+    searched_ids: tuple[str, ...] = ()
+    parts_read_ms: dict[str, int] = {}
+
+    def outdated(self, kinds: Iterable[str], height: int, time_ms: int) -> list[str]:
+        """Return the types that were not searched since a height, since a time, or since a notice."""
+        return [
+            kind
+            for kind in kinds
+            if (last := self.readings.get(kind)) is None
+            or last.height < height
+            or last.time_ms < time_ms
+            or last.notices != self.notices.get(kind, 0)
+        ]
+
+    def note(self, kinds: Iterable[str], *, with_parts: bool = False) -> None:
+        """Note that the EHR has news of some types. ``with_parts``: a Binary may have changed without its resource."""
+        for kind in kinds:
+            if with_parts:
+                self.parts_read_ms.pop(kind, None)
+            self.notices[kind] = self.notices.get(kind, 0) + 1
+
+    def replace_problems(self, subjects: Iterable[str], problems: Iterable[Problem]) -> None:
+        """Replace the problems of some types or entries. One that is still there keeps its time."""
+        replaced, before = {*subjects}, {(each.entry, each.code): each.time_ms for each in self.problems}
+        new = {(each.entry, each.code): each for each in problems}
+        kept = [
+            each
+            for each in self.problems
+            if replaced.isdisjoint((each.kind, each.entry)) and (each.entry, each.code) not in new
+        ]
+        kept += [msgspec.structs.replace(each, time_ms=before.get(key, each.time_ms)) for key, each in new.items()]
+        kinds = dict.fromkeys(each.kind for each in kept)
+        self.problems = [each for kind in kinds for each in [one for one in kept if one.kind == kind][-PROBLEMS_MAX:]]
+
+
+class Copy(msgspec.Struct, frozen=True, array_like=True):
+    """A resource that was filed: its digest, its record, and the EHR's address then. No digest: it is sent again.
+
+    ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known. ``parts`` is the
+    digest of the Binaries and Medications that were filed with it.
+    """
+
+    digest: str
+    record: str
+    server: str
+    is_withdrawn: bool = False
+    patient: str = ""
+    parts: str = ""
+
+
+class Copies(msgspec.Struct, kw_only=True):
+    """The filed resources of a patient by ``Type/id``, and the patient's numbers at that time.
+
+    ``denied`` has the digests of the resources that the patient's consents, up to ``consent``, do not let this hospital
+    add. They are not sent again, because each refusal is a line in the patient's trail.
+
+    ``patients`` has the number of each patient of the EHR that was found for the file, by id. ``merged`` are the groups
+    of ids that the EHR had merged at the last look. ``separated`` has the numbers of the people who were taken out of
+    the file, and whether a person has checked the file since. ``number`` is the one that the EHR uses for the patient.
+
+    ``exported`` has the time of the newest Bulk Data export that had the patient, by type.
+
+    ``ruled_out`` has, by type, the erased records that this hospital has lost, and that no resource of the type is.
+    """
+
+    numbers: tuple[str, ...] = ()
+    entries: dict[str, Copy] = {}
+    consent: bytes | None = None
+    denied: dict[str, str] = {}
+    patients: dict[str, str] = {}
+    number: str = ""
+    merged: list[list[str]] = []
+    separated: dict[str, bool] = {}
+    exported: dict[str, int] = {}
+    ruled_out: dict[str, list[str]] = {}
+
+
+class ProgressStore:
+    """The progress of all files that are kept in step or have problems. It is also in memory.
+
+    Attributes:
+        files: by patient. Empty before ``load``; change them only with ``change``.
+        histories: how far the messages about each patient were carried out.
+    """
+
+    def __init__(self, data_keys: DataKeys) -> None:
+        """Read nothing yet."""
+        self.files: dict[bytes, FileProgress] = {}
+        self._rows, self._copies = data_keys.rows("source"), data_keys.rows(COPIES)
+        self.histories = Histories(data_keys)
+        self._is_loaded = False
+        self._changing = trio.Lock()
+
+    async def load(self) -> dict[bytes, FileProgress]:
+        """Return ``files``. The first call reads them."""
+        if not self._is_loaded:
+            async with self._changing:
+                self.files = self.files or await in_thread(self._read_all, reads_only=True)
+                self._is_loaded = True
+        return self.files
+
+    async def of(self, patient: bytes) -> FileProgress:
+        """Return the progress of a file."""
+        return (await self.load()).get(patient) or FileProgress()
+
+    @asynccontextmanager
+    async def change(self, patient: bytes) -> AsyncIterator[FileProgress]:
+        """Give the progress of a file, and then store it. An empty one is removed."""
+        files = await self.load()
+        async with self._changing:
+            before = files.get(patient) or FileProgress()
+            progress = deepcopy(before)
+            yield progress
+            if progress == before:
+                return
+            if progress == FileProgress():
+                await in_thread(self._rows.remove, patient)
+                del files[patient]
+            else:
+                await in_thread(self._rows.put, patient, msgspec.msgpack.encode(progress))
+                files[patient] = progress
+
+    async def copies(self, patient: bytes) -> Copies:
+        """Return what was filed for a patient."""
+        return await in_thread(read_row, self._copies, patient, Copies, reads_only=True) or Copies()
+
+    async def keep_copies(self, patient: bytes, copies: Copies) -> None:
+        """Store what was filed for a patient. Call it only after the ledger has registered the records."""
+        await in_thread(self._copies.put, patient, msgspec.msgpack.encode(copies))
+
+    def _read_all(self) -> dict[bytes, FileProgress]:
+        return {patient: msgspec.msgpack.decode(row, type=FileProgress) for patient, row in self._rows.items()}
+
+
+def read_row(rows: SealedRows, patient: bytes, form: type[T]) -> T | None:
+    """Return a list of copies; None if there is none, or it is damaged. This blocks."""
+    try:
+        row = rows.get(patient)
+    except (RowDamagedError, DataKeyDamagedError) as error:
+        log.error("the list of a patient's copied resources is damaged, and is made again: %s", error)
+        return None
+    return None if row is None else msgspec.msgpack.decode(row, type=form)

@@ -1,0 +1,124 @@
+"""Asks the EHR again for allergies and medicines when somebody reads them. All readers of a file share one request."""
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import trio
+from typing_extensions import override
+
+from node.hospital.ehr.gap_messages import REREAD_S
+from node.hospital.ehr.progress import FileProgress
+from node.hospital.ehr.sync import Pulls
+from node.hospital.member.context import MemberContext
+from node.hospital.member.workers import SingleJob
+from node.hospital.vault.errors import VaultError
+
+REREADS_AT_ONCE = 8
+WAIT_S = 0.25
+"""How long one request of a reader waits. It then asks again, because members share four streams for all requests."""
+
+log = logging.getLogger("caretrace.source")
+
+
+@dataclass(slots=True)
+class _Reread:
+    """One request for a file. ``deadline`` is on trio's clock."""
+
+    kinds: Sequence[str]
+    began_ms: int
+    deadline: float
+    ended: trio.Event = field(default_factory=trio.Event)
+    ended_ms: int = 0
+    has_failed: bool = True
+
+
+class Rereads(SingleJob):
+    """Reads each file in a task of its own, so that a slow one holds up no other. The task outlasts its readers."""
+
+    name = "source_reread"
+    follows_blocks = False
+
+    def __init__(self, context: MemberContext, pulls: Pulls, fresh_seconds: int) -> None:
+        """A copy counts as current for ``fresh_seconds``."""
+        super().__init__(context)
+        self._pulls, self._fresh_ms = pulls, fresh_seconds * 1000
+        self._rereads: dict[bytes, _Reread] = {}
+        self._unstarted: list[bytes] = []
+        self._running = 0
+        self._tasks: trio.Nursery | None = None
+        self._limit = trio.CapacityLimiter(REREADS_AT_ONCE)
+
+    def outdated(self, patient: bytes, kinds: Sequence[str], progress: FileProgress) -> list[str]:
+        """Return the types whose copy is too old. After a slow answer, its age counts from the end of that answer."""
+        since_ms, last = self._context.wall_ms() - self._fresh_ms, self._rereads.get(patient)
+        if last and (self.is_worth_waiting(patient) or (not last.has_failed and last.ended_ms >= since_ms)):
+            since_ms = min(since_ms, last.began_ms)
+        return progress.outdated(kinds, 0, since_ms)
+
+    def start(self, patient: bytes, kinds: Sequence[str]) -> None:
+        """Have some types read, unless the file is being read or has just failed."""
+        now_ms = self._context.wall_ms()
+        self._rereads = {
+            did: each
+            for did, each in self._rereads.items()
+            if not each.ended.is_set() or each.ended_ms >= now_ms - self._fresh_ms
+        }
+        last = self._rereads.get(patient)
+        if last and (last.has_failed or not last.ended.is_set()):
+            return
+        self._rereads[patient] = _Reread(kinds, now_ms, trio.current_time() + REREAD_S)
+        self._unstarted.append(patient)
+        if self._tasks:
+            self._start_tasks(self._tasks)
+        else:
+            self.want(None)
+
+    async def wait(self, patient: bytes) -> None:
+        """Wait a moment for a file that is being read, but not beyond the deadline of its first reader."""
+        reread = self._rereads[patient]
+        with trio.move_on_at(min(trio.current_time() + WAIT_S, reread.deadline)):
+            await reread.ended.wait()
+
+    def is_worth_waiting(self, patient: bytes) -> bool:
+        """Tell whether a file is being read, and its first reader still waits."""
+        reread = self._rereads.get(patient)
+        return reread is not None and not reread.ended.is_set() and trio.current_time() < reread.deadline
+
+    def has_failed(self, patient: bytes) -> bool:
+        """Tell whether the last request for a file has ended without an answer."""
+        reread = self._rereads.get(patient)
+        return reread is not None and reread.ended.is_set() and reread.has_failed
+
+    @override
+    def delay_s(self) -> float:
+        """Return how long the oldest open request has waited."""
+        now_ms = self._context.wall_ms()
+        return max([0, *(now_ms - each.began_ms for each in self._rereads.values() if not each.ended_ms)]) / 1000
+
+    @override
+    async def do(self) -> bool:
+        """Read the files that wait, and those that are wanted meanwhile."""
+        async with trio.open_nursery() as nursery:
+            self._start_tasks(nursery)
+        return True
+
+    def _start_tasks(self, nursery: trio.Nursery) -> None:
+        while self._unstarted:
+            self._tasks, self._running = nursery, self._running + 1
+            nursery.start_soon(self._read, self._unstarted.pop(0))
+
+    async def _read(self, patient: bytes) -> None:
+        reread = self._rereads[patient]
+        try:
+            async with self._limit:
+                with self._pulls.occasions.rereading(patient, reread.kinds, reread.began_ms):
+                    reread.has_failed = not await self._pulls.pull(patient, reread.kinds)
+        except VaultError as error:
+            log.error("a patient's allergies and medicines cannot be read from the EHR again: %s", error)
+        finally:
+            reread.ended_ms = self._context.wall_ms()
+            reread.ended.set()
+            self._running -= 1
+            # A nursery takes no more tasks after its last one.
+            self._tasks = self._tasks if self._running else None

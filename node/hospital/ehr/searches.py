@@ -1,0 +1,67 @@
+"""Finds all resources of one type and one patient, with the parameters that the EHR requires. It all blocks."""
+
+from collections.abc import Iterable
+
+from node.hospital.ehr.ehr import Ehr, EhrRefusedError, Matches
+from node.hospital.ehr.presets import BEYOND_US_CORE, US_CORE, Conditions
+
+_MAY_LACK_PARAMETER = (400, 403, 422)
+"""athenahealth answers 403 if a parameter is missing."""
+_UNKNOWN_VALUE = {"value", "code-invalid", "not-supported"}
+
+
+def search_kind(ehr: Ehr, kind: str, patient: str, condition: str = "") -> Matches:
+    """Return a patient's resources of a type. Without a ``condition``, the node chooses the parameters.
+
+    Raises:
+        EhrError: no search has worked.
+    """
+    if condition:
+        return ehr.search_patient(kind, patient, condition)
+    if required := ehr.plan.preset.required.get(kind):
+        return _search_each(ehr, kind, patient, required)
+    try:
+        found = ehr.search_patient(kind, patient, "")
+    except EhrRefusedError as refusal:
+        if is_absent(ehr, kind):
+            return Matches({}, "")
+        if kind not in US_CORE or refusal.status not in _MAY_LACK_PARAMETER or "too-costly" in refusal.issues:
+            raise
+        return _search_each(ehr, kind, patient, US_CORE[kind])
+    return Matches({}, "") if found.doubt and not found.resources and is_absent(ehr, kind) else found
+
+
+def is_absent(ehr: Ehr, kind: str) -> bool:
+    """Tell whether the EHR says that it does not have a type, and US Core allows that.
+
+    Raises:
+        EhrDownError: it does not answer.
+    """
+    return kind in BEYOND_US_CORE and (offered := ehr.offered_kinds()) is not None and kind not in offered
+
+
+def _search_each(ehr: Ehr, kind: str, patient: str, conditions: Conditions) -> Matches:
+    answers, refusals = list[Matches](), list[EhrRefusedError]()
+    for condition in (*conditions.usual, *conditions.rare):
+        is_rare = condition in conditions.rare
+        if is_rare and len(refusals) == len(conditions.usual):
+            break
+        try:
+            answers.append(ehr.search_patient(kind, patient, condition))
+        except EhrRefusedError as error:
+            if not is_rare:
+                refusals.append(error)
+            if not is_rare or not error.issues & _UNKNOWN_VALUE:
+                answers.append(Matches({}, f"{condition}: {error}"))
+    if len(refusals) == len(conditions.usual):
+        raise refusals[0]
+    return joined(answers)
+
+
+def joined(answers: Iterable[Matches]) -> Matches:
+    """Return the resources and the doubts of several searches."""
+    resources, doubts = dict[str, bytes](), dict[str, None]()
+    for each in answers:
+        resources |= each.resources
+        doubts[each.doubt] = None
+    return Matches(resources, "; ".join(filter(None, doubts)))

@@ -1,0 +1,449 @@
+"""Brings one patient's file in step with the EHR, or with a Bulk Data export of it.
+
+A pull searches type by type, and files only what has changed. A record is withdrawn only if a read shows that the EHR
+no longer has it for this patient: a search may leave a resource out for many reasons.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import TypeVar, TypeVarTuple
+
+import trio
+from msgspec.structs import replace
+
+from node.config import SourceSettings
+from node.formats.analysis.bundles import PART_TYPES
+from node.formats.analysis.identity_keys import addresses_in, short_name, stays_by_identifier
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.patient_matching import contained_in, references_of
+from node.hospital.ehr.chart_locks import NOBODY, Targets
+from node.hospital.ehr.ehr import GONE, NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
+from node.hospital.ehr.ingest import NO_FILE, NOT_PERMITTED, Intake, Tally, Target, digest_of
+from node.hospital.ehr.merges import Merges
+from node.hospital.ehr.patients import EhrPerson, IdentityError, find_candidates
+from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_FILE, ProgressStore, Reading
+from node.hospital.ehr.searches import search_kind
+from node.hospital.ehr.sync_triggers import Occasions, Since, may_add, outdated
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people.protections import FORGOTTEN, marks_of_ehr
+from node.hospital.people.unclaimed import OBJECTED, Registrar
+from node.hospital.records.filing_plan import FilingError
+from node.hospital.records.labels import LabelKeyError
+from node.hospital.records.release_policy import FROZEN
+from node.ledger.contracts.entries import PEOPLE, acts_for, former_hospitals
+from node.ledger.contracts.signers import is_unclaimed
+
+FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
+"""What a physician needs first, in this order."""
+RESULTS = ("DiagnosticReport", "Observation")
+"""They are filed together, because a report passes its labels to its results."""
+STAYS = ("Encounter", "EpisodeOfCare")
+STAYS_READ_MAX = 20
+"""If resources name more unknown stays, one search for all stays is quicker than their reads."""
+PARTIAL = "source.partial"
+PART_UNREAD = "source.part_unread"
+LABELS_S = 3.0
+PARTS_MAX = 256
+PARTS_FRESH_MS = 86_400_000
+"""Letters are large, so a refresh reads them again only after this time."""
+BATCH_BYTES_MAX = 64 << 20
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+log = logging.getLogger("caretrace.source")
+
+
+async def ask(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Call a function that waits for the EHR. It takes none of the threads for disks, and a stop does not wait."""
+    return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]
+
+
+class Pulls:
+    """Copies the files of one member's patients."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        settings: SourceSettings,
+        ehr: Ehr,
+        registrar: Registrar,
+        intake: Intake,
+        targets: Targets,
+        merges: Merges,
+        progress: ProgressStore,
+    ) -> None:
+        """Copy nothing yet."""
+        self._context, self._settings, self._ehr, self._registrar = context, settings, ehr, registrar
+        self._intake, self._targets, self._merges, self._progress = intake, targets, merges, progress
+        self.numbers_of = targets.numbers_of
+        stated = ehr.plan.kinds if settings.fhir else []
+        self.kinds = [
+            *dict.fromkeys((*(each for each in (*FIRST_KINDS, STAYS[0], *RESULTS) if each in stated), *stated))
+        ]
+        """The types that are searched, in their order."""
+        self.occasions = Occasions(context, self.kinds)
+        self.failures: dict[bytes, str] = {}
+        """Why the last pull of a patient has failed."""
+
+    async def obstacle(self, patient: bytes) -> str:
+        """Return the code of the reason why this hospital must not copy a file; empty if it may."""
+        if not may_add(self._context.state, patient, self._context.member, self._context.wall_ms()):
+            return NOT_PERMITTED
+        if await self._registrar.has_objected(patient):
+            return OBJECTED
+        if await self._intake.is_frozen(patient):
+            return FROZEN
+        is_forgotten = await in_thread(self._registrar.is_forgotten, await self.numbers_of(patient), reads_only=True)
+        return FORGOTTEN if is_forgotten else ""
+
+    async def why_unfollowed(self, patient: bytes, *, is_own_look: bool = False) -> str:
+        """Return the cause of the gap of a file that is not kept in step; empty if readers are told nothing.
+
+        They are told only if the ledger shows that this hospital knows the patient.
+        """
+        state, member = self._context.state, self._context.member
+        person, obstacle = PEOPLE.get(state, patient), await self.obstacle(patient)
+        hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
+        is_own = any(acts_for(member, each, state) for each in hospitals)
+        # After a claim, an objector reads her file, and so do those whom she lets in.
+        if (
+            obstacle == OBJECTED
+            and not is_own_look
+            and (is_unclaimed(state, patient) or await self._registrar.is_closed(patient))
+        ):
+            return ""
+        if obstacle == FROZEN:
+            return "identity"
+        if obstacle:
+            return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
+        # The desk has not entered the number, or a restoration has lost it.
+        return "identity" if is_own and not await self.numbers_of(patient) else ""
+
+    async def find_labels(self, numbers: Sequence[str]) -> None:
+        """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""
+        with suppress(EhrError, IdentityError), trio.move_on_after(LABELS_S):
+            if self._ehr.base and not self._ehr.outage:
+                await self._note_labels(numbers, await ask(find_candidates, self._ehr, numbers))
+
+    async def _note_labels(self, numbers: Sequence[str], person: EhrPerson) -> None:
+        await self._registrar.protections.learn(numbers, marks_of_ehr(person.resources))
+
+    async def wanted(self, patient: bytes, *, with_demands: bool = True) -> dict[str, Since]:
+        """Return the types that somebody may read, and this hospital may copy. See ``Occasions``."""
+        is_requested = (await self._progress.of(patient)).is_requested
+        found = self.occasions.of(patient, is_requested=is_requested, with_demands=with_demands)
+        return found if found and await self.numbers_of(patient) and not await self.obstacle(patient) else {}
+
+    async def due(self, patient: bytes) -> list[str] | None:
+        """Return the types to search now. Return None if the file is not kept in step."""
+        if not (wanted := self.occasions.with_rereads(patient, await self.wanted(patient))):
+            return None
+        return outdated(self.kinds, wanted, await self._progress.of(patient), self.fresh_since_ms())
+
+    def fresh_since_ms(self, periods: int = 1) -> int:
+        """Return the time some ``periods`` of ``refresh_minutes`` ago."""
+        return self._context.wall_ms() - periods * self._settings.refresh_minutes * 60_000
+
+    async def pull(self, patient: bytes, kinds: Sequence[str]) -> bool:
+        """Search those of some types that are due. Return False if it must be tried again."""
+        try:
+            failure = await self._pull(patient, kinds)
+        except (EhrError, FilingError, LabelKeyError) as error:
+            failure = str(error)
+        if not failure:
+            self.failures.pop(patient, None)
+            return True
+        if failure not in self.failures.values():
+            log.warning("a patient's file cannot be copied from the EHR now; the node retries: %s", failure)
+        self.failures[patient] = failure
+        return False
+
+    async def take_export(self, patient: bytes, person: EhrPerson, resources: Mapping[str, bytes]) -> Tally:
+        """File resources of a Bulk Data export.
+
+        Raises:
+            EhrError, FilingError, LabelKeyError, VaultError: try again later.
+        """
+        async with self._targets.open(patient, person, is_live=False) as target:
+            try:
+                questions = await self._merges.require_own(target)
+                records = {name: each for name, each in resources.items() if _kind(name) not in PART_TYPES}
+                changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
+                tally = Tally(dict.fromkeys(records.keys() - changed, "same"), questions)
+                await self._file(target, changed, tally, resources)
+                for name in records.keys() - changed:
+                    if not resources.keys().isdisjoint(self._referred(records[name], PART_TYPES)):
+                        await self._compare_parts(target, name, records[name], tally, resources)
+            except IdentityError as error:
+                tally = Tally({}, [self._intake.problem(WHOLE_FILE, error.code, error)])
+        async with self._progress.change(patient) as progress:
+            progress.replace_problems((WHOLE_FILE, *tally.answers), tally.problems)
+            progress.answers = {name: each for name, each in progress.answers.items() if name not in tally.answers}
+        return tally
+
+    async def take_deletion(self, patient: bytes, name: str, record: str) -> bool:
+        """Withdraw a record that an export reports as deleted. Return False if it was not current."""
+        async with self._targets.open(patient, NOBODY, is_live=False) as target:
+            was_current = await self._targets.withdraw(target, name, record)
+        async with self._progress.change(patient) as progress:
+            progress.replace_problems([name], ())
+        return was_current
+
+    async def _pull(self, patient: bytes, kinds: Sequence[str]) -> str:
+        """Return why a search has failed; empty if none has."""
+        if await self._registrar.lacks_tombstones():
+            return "since its start, this node has not yet asked all members for objections and moved numbers"
+        due = await self.due(patient)
+        if due is None:
+            await self._leave(patient)
+        if not {*kinds} & {*(due or ())}:
+            return ""
+        if (person := await self._identify(patient)) is None:
+            return ""
+        failure = ""
+        for group in dict.fromkeys(RESULTS if kind in RESULTS else (kind,) for kind in kinds):
+            try:
+                await self._pull_group(patient, person, group)
+            except EhrDownError:
+                raise
+            except EhrError as error:
+                failure = f"{group[0]}: {error}"
+        return failure
+
+    async def _identify(self, patient: bytes) -> EhrPerson | None:
+        """Return a file's person at the EHR, and store the questions about them. None: nothing may be copied."""
+        readings, merged = await self._readings(patient, self.kinds), (await self._progress.copies(patient)).merged
+        try:
+            found = await ask(find_candidates, self._ehr, await self.numbers_of(patient), merged)
+            person, questions = await self._merges.identify(patient, found)
+            await self._note_labels(await self.numbers_of(patient), person)
+        except (IdentityError, EhrRefusedError) as error:
+            person, questions = NOBODY, [self._intake.problem(WHOLE_FILE, error.code, error)]
+        async with self._progress.change(patient) as progress:
+            ids = tuple(sorted(person.ids))
+            if ids and ids != progress.searched_ids:
+                progress.note(progress.readings)
+            progress.searched_ids = ids
+        await self._finish(patient, {} if ids else readings, Tally({}, questions), WHOLE_FILE)
+        return person if ids else None
+
+    async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> None:
+        async with self._targets.open(patient, person, is_live=True) as target:
+            # Another task may have done it while this one waited for the file.
+            if {*group}.isdisjoint(await self.due(patient) or ()):
+                return
+            kinds = [kind for kind in group if kind in self.kinds]
+            readings, tally, found = await self._readings(patient, kinds), Tally({}, []), dict[str, bytes]()
+            for kind in kinds:
+                found |= await self._search(target, kind, tally)
+            failed = {each.entry for each in tally.problems if each.code != PARTIAL}
+            partial = {each.entry for each in tally.problems}
+            copied = (name for name, each in target.copies.entries.items() if not each.is_withdrawn)
+            for name in [name for name in copied if name not in found and _kind(name) in {*kinds} - failed]:
+                found |= await self._read_missing(target, name, tally, may_hide=_kind(name) in partial)
+            changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
+            if (await self._progress.of(patient)).is_requested:
+                unchanged = [name for name in found if name not in changed]
+                changed |= {name: found[name] for name in await self._intake.unreadable(target, unchanged)}
+            await self._file(target, changed, tally, {})
+            await self._refresh_parts(
+                target, readings, {k: each for k, each in found.items() if k not in changed}, tally
+            )
+            if not tally.problems and (erased := await self._intake.lost_erasures(patient)):
+                target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(kinds, erased)
+            await self._finish(patient, readings, tally)
+
+    async def _refresh_parts(
+        self, target: Target, readings: Mapping[str, Reading], unchanged: Mapping[str, bytes], tally: Tally
+    ) -> None:
+        """Compare the parts of unchanged resources, after a correction, on request, or if that is long ago."""
+        before = await self._progress.of(target.patient)
+        read_ms = {} if before.is_requested else before.parts_read_ms
+        due = {kind for kind, each in readings.items() if read_ms.get(kind, 0) < each.time_ms - PARTS_FRESH_MS}
+        for name, content in unchanged.items():
+            if _kind(name) in due:
+                await self._compare_parts(target, name, content, tally, {})
+        if done := due - {each.kind for each in tally.problems if each.code == PART_UNREAD}:
+            async with self._progress.change(target.patient) as progress:
+                # A notice that came meanwhile may be about a part that was read before it.
+                done = {kind for kind in done if progress.notices.get(kind, 0) == readings[kind].notices}
+                progress.parts_read_ms |= {kind: readings[kind].time_ms for kind in done}
+
+    async def _compare_parts(
+        self, target: Target, name: str, content: bytes, tally: Tally, given: Mapping[str, bytes]
+    ) -> None:
+        """File an unchanged resource again if one of its parts has changed."""
+        before, named = target.copies.entries[name], {*self._referred(content, PART_TYPES)}
+        if before.is_withdrawn or not named:
+            return
+        parts = await self._parts(content, {}, given)
+        if named - parts.keys():
+            detail = "its document or its medicine cannot be read again, so its record may be outdated"
+            tally.problems.append(self._intake.problem(name, PART_UNREAD, detail))
+        elif self._parts_digest(content, parts) != before.parts:
+            await self._file(target, {name: content}, tally, parts)
+
+    def _parts_digest(self, content: bytes, parts: Mapping[str, bytes]) -> str:
+        digests = [digest_of(parts.get(name, b"")) for name in sorted({*self._referred(content, PART_TYPES)})]
+        return digest_of("".join(digests).encode()) if digests else ""
+
+    async def _search(self, target: Target, kind: str, tally: Tally) -> dict[str, bytes]:
+        found = dict[str, bytes]()
+        conditions = self._ehr.plan.conditions.get(kind, [""])
+        for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
+            try:
+                matches = await ask(search_kind, self._ehr, kind, own_id, condition)
+            except EhrRefusedError as error:
+                tally.problems.append(self._intake.problem(kind, error.code, error))
+                continue
+            found |= matches.resources
+            if matches.doubt:
+                tally.problems.append(self._intake.problem(kind, PARTIAL, matches.doubt))
+        return found
+
+    async def _read_missing(self, target: Target, name: str, tally: Tally, *, may_hide: bool) -> dict[str, bytes]:
+        """Read a resource that the search has left out. Return it, or withdraw its record.
+
+        ``may_hide``: the EHR has withheld a part of the search, so its 404 does not show a deletion.
+        """
+        try:
+            content = await ask(self._ehr.read, name, (410,) if may_hide else GONE)
+        except EhrRefusedError as error:
+            detail = f"the search no longer lists it, and its record may be outdated: {error}"
+            tally.problems.append(self._intake.problem(name, error.code, detail))
+            return {}
+        if content is not None and not _is_anothers(target.person, content):
+            return {name: content}
+        await self._targets.withdraw(target, name, target.copies.entries[name].record, NO_FILE if content else None)
+        tally.answers[name] = "withdrawn"
+        return {}
+
+    async def _file(
+        self, target: Target, changed: Mapping[str, bytes], tally: Tally, given: Mapping[str, bytes]
+    ) -> None:
+        """File resources with their stays and parts, in batches that fit into memory. ``given`` are not read again."""
+        stays = await self._stays(target, changed, tally) if self._ehr.base else {}
+        batch, size_bytes = dict[str, bytes](), 0
+        for place, (name, content) in enumerate([*stays.items(), *changed.items()], 1):
+            new = {name: content} | await self._parts(content, batch, given)
+            batch |= new
+            size_bytes += sum(map(len, new.values()))
+            if size_bytes > BATCH_BYTES_MAX or place == len(stays) + len(changed):
+                done = await self._intake.file(target, batch)
+                tally.answers.update(done.answers)
+                tally.problems.extend(done.problems)
+                for filed in done.answers:
+                    digest = self._parts_digest(batch[filed], batch)
+                    target.copies.entries[filed] = replace(target.copies.entries[filed], parts=digest)
+                batch, size_bytes = {}, 0
+        for name in {each.entry for each in tally.problems} & tally.answers.keys() & changed.keys():
+            target.copies.entries[name] = replace(target.copies.entries[name], digest="")
+
+    async def _parts(self, content: bytes, batch: Mapping[str, bytes], given: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Return the Binaries and Medications of a resource that a batch lacks. The intake names missing ones."""
+        found, waiting = dict[str, bytes](), [content]
+        for each in waiting:
+            for name in self._referred(each, PART_TYPES):
+                if name in batch or name in found or len(found) == PARTS_MAX:
+                    continue
+                with suppress(EhrRefusedError):
+                    if part := given.get(name) or (await ask(self._ehr.read, name) if self._ehr.base else None):
+                        found[name] = part
+                        waiting += [part] if _kind(name) == "Medication" else []
+        return found
+
+    async def _stays(self, target: Target, changed: Mapping[str, bytes], tally: Tally) -> dict[str, bytes]:
+        """Return the stays that resources refer to, and that are not filed yet. A stay's labels hold for all of it."""
+        found, tried, waiting, is_searched = dict[str, bytes](), dict[str, str](), [*changed.items()], False
+        for name, content in waiting:
+            for stay in await in_thread(self._stays_of, content):
+                if len(tried) == STAYS_READ_MAX and not is_searched:
+                    is_searched, more = True, await self._search(target, STAYS[0], Tally({}, []))
+                    waiting += [each for each in more.items() if each[0] not in found]
+                    found |= more
+                if stay not in tried and all(stay not in each for each in (found, changed, target.copies.entries)):
+                    more, tried[stay] = await self._read_stay(stay)
+                    waiting += [each for each in more.items() if each[0] not in found]
+                    found |= more
+                if why := tried.get(stay):
+                    detail = f"it was filed without the labels of its stay, which cannot be read: {why}"
+                    tally.problems.append(self._intake.problem(name, STAY_UNREAD, detail))
+        return {name: each for name, each in found.items() if name not in changed and _has_changed(target, name, each)}
+
+    async def _read_stay(self, stay: str) -> tuple[dict[str, bytes], str]:
+        """Return a stay by its id or its identifier, or why there is none."""
+        kind, is_search, number = stay.partition("?identifier=")
+        try:
+            if is_search:
+                found = (await ask(self._ehr.search, by_identifier(kind, number))).resources
+            else:
+                found = {stay: content} if (content := await ask(self._ehr.read, stay)) else {}
+        except EhrRefusedError as error:
+            return {}, str(error)
+        return found, "" if found else "the EHR does not have it"
+
+    def _stays_of(self, content: bytes) -> list[str]:
+        named = [*self._referred(content, STAYS)]
+        # The intake names a resource that cannot be parsed.
+        with suppress(FhirError, ValueError, RecursionError):
+            named += [each for each in stays_by_identifier(parse_resource(content)) if each.partition("?")[0] in STAYS]
+        return named
+
+    def _referred(self, content: bytes, kinds: Iterable[str]) -> Iterator[str]:
+        """Yield the resources of some types that a resource refers to. Other servers are never asked."""
+        for address in addresses_in(content):
+            name = (address.removeprefix(self._ehr.base) if self._ehr.base else short_name(address)).removeprefix("/")
+            if NAME.fullmatch(name) and _kind(name) in kinds:
+                yield name
+
+    async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, Reading]:
+        notices, height = (await self._progress.of(patient)).notices, self._context.ledger.head.height
+        return {kind: Reading(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
+
+    async def _finish(self, patient: bytes, readings: Mapping[str, Reading], tally: Tally, *checked: str) -> None:
+        """Store that some types were searched. Their problems, and those of the ``checked`` types, are replaced."""
+        async with self._progress.change(patient) as progress:
+            before = {*progress.problems}
+            unused = progress.readings.keys() - self.kinds
+            progress.readings = {
+                kind: each for kind, each in (progress.readings | {**readings}).items() if kind not in unused
+            }
+            progress.replace_problems((*checked, *readings, *unused), tally.problems)
+            progress.answers = {name: each for name, each in progress.answers.items() if name not in tally.answers}
+            progress.is_requested &= bool(progress.outdated(self.kinds, 0, 0))
+            codes = Counter(each.code for each in progress.problems if each not in before)
+        if codes:
+            counts = ", ".join(f"{count} {code}" for code, count in codes.items())
+            log.warning("a patient's file lacks entries of the EHR (%s); see: caretrace source problems", counts)
+
+    async def _leave(self, patient: bytes) -> None:
+        """Stop keeping a file in step. The next occasion finds its problems again."""
+        async with self._progress.change(patient) as progress:
+            # Without a search, they are those of an export.
+            progress.problems = [] if progress.readings else progress.problems
+            progress.readings, progress.notices, progress.is_requested, progress.searched_ids = {}, {}, False, ()
+            progress.parts_read_ms = {}
+
+
+def _kind(name: str) -> str:
+    return name.partition("/")[0]
+
+
+def _has_changed(target: Target, name: str, content: bytes) -> bool:
+    before = target.copies.entries.get(name)
+    return before is None or before.digest != digest_of(content)
+
+
+def _is_anothers(person: EhrPerson, content: bytes) -> bool:
+    """Tell whether the EHR has moved a resource to another patient."""
+    try:
+        resource = parse_resource(content)
+    except (FhirError, ValueError, RecursionError):
+        return False
+    names = person.names
+    return "another" in {names.judge(each, contained_in(resource)) for _, each in references_of(resource)}

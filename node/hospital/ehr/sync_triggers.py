@@ -1,0 +1,198 @@
+"""Tells which types of a patient's file somebody may read, and whether this hospital may add to it."""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import NamedTuple
+
+from caretrace.protocol.codes import CATEGORIES
+from caretrace.protocol.consent import ConsentGranted, Provision
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.emergency import EmergencyOpened
+from caretrace.protocol.treatment import TreatmentDeclared
+from node.config import SOURCE_SEARCHES
+from node.hospital.ehr.progress import FileProgress
+from node.hospital.member.context import MemberContext
+from node.hospital.member.workers import CommittedBlock
+from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_case_place, permits
+from node.ledger.contracts.entries import CONSENTS, MEMBER_NAMES, PEOPLE, RECORDS, ConsentEntry, Patient, all_names
+from node.ledger.contracts.record_state import load_kinds
+from node.ledger.contracts.treatment import load_treatment
+from node.ledger.views.rendering import chain
+
+DEMAND_MS = 3_600_000
+"""How long a file is kept in step after its patient has looked at it, or a study was exported."""
+
+_CONSENTS_MAX = 1 << 40
+_OF_RESULTS = ("laboratory", "imaging", "vital-signs", "procedure", "genetics", "note")
+_USUAL_CATEGORIES = {kind: (name,) for name, each in CATEGORIES.items() for kind in each.resource_types} | {
+    "DiagnosticReport": _OF_RESULTS,
+    "DocumentReference": ("document", "note", "imaging"),
+    "Observation": _OF_RESULTS,
+}
+"""The categories under which resources of a type are filed. Other types may have any."""
+
+
+class Since(NamedTuple):
+    """A type must have been searched at this height and this time, or later."""
+
+    height: int
+    time_ms: int
+
+
+ANY_TIME = Since(0, 0)
+
+
+class _Demand(NamedTuple):
+    until_ms: int
+    since_ms: dict[str, int]
+
+
+class Occasions:
+    """The reasons to copy a file: those on the ledger, and the demands that only this node knows of.
+
+    Demands are kept only in memory. After a restart, the next look or export repeats them.
+
+    Attributes:
+        kinds: the searched types, and those that readers expect.
+    """
+
+    def __init__(self, context: MemberContext, searched: Sequence[str]) -> None:
+        """Begin without demands."""
+        self._context = context
+        self.kinds = [*dict.fromkeys((*searched, *SOURCE_SEARCHES))]
+        self._demands: dict[bytes, _Demand] = {}
+        self._rereads: dict[bytes, dict[str, int]] = {}
+
+    def of(self, patient: bytes, *, is_requested: bool, with_demands: bool) -> dict[str, Since]:
+        """Return the types that somebody may read. ``is_requested``: an operator wants all."""
+        now_ms = self._context.wall_ms()
+        heights = dict.fromkeys(self.kinds if is_requested else (), 0)
+        heights |= _opened_at(self._context.state, patient, self.kinds, self._context.member, now_ms)
+        demand = self._demands.get(patient)
+        times = demand.since_ms if with_demands and demand and now_ms < demand.until_ms else {}
+        return {kind: Since(heights.get(kind, 0), times.get(kind, 0)) for kind in heights | times}
+
+    def demand(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> None:
+        """Have some types of a file kept in step for a while, and searched if they were not since a time."""
+        now_ms, demands = self._context.wall_ms(), self._demands
+        while demands and demands[oldest := next(iter(demands))].until_ms <= now_ms:
+            del demands[oldest]
+        times = demands.pop(patient).since_ms if patient in demands else {}
+        times |= {kind: max(since_ms, times.get(kind, 0)) for kind in kinds}
+        demands[patient] = _Demand(now_ms + DEMAND_MS, times)
+
+    @contextmanager
+    def rereading(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> Iterator[None]:
+        """Within the block, ``with_rereads`` wants some types searched since a time. That is no occasion by itself."""
+        self._rereads[patient] = dict.fromkeys(kinds, since_ms)
+        try:
+            yield
+        finally:
+            del self._rereads[patient]
+
+    def with_rereads(self, patient: bytes, wanted: Mapping[str, Since]) -> dict[str, Since]:
+        """Return the wanted types, with the later times of those that are being read again."""
+        times = self._rereads.get(patient, {})
+        return {kind: Since(each.height, max(each.time_ms, times.get(kind, 0))) for kind, each in wanted.items()}
+
+
+def outdated(kinds: Iterable[str], wanted: Mapping[str, Since], progress: FileProgress, since_ms: int) -> list[str]:
+    """Return those of some types that are wanted, and were not searched since then, or not since ``since_ms``."""
+    return [
+        kind
+        for kind in kinds
+        if kind in wanted and progress.outdated([kind], wanted[kind].height, max(wanted[kind].time_ms, since_ms))
+    ]
+
+
+def kinds_of(categories: Collection[str] | None, kinds: Iterable[str]) -> list[str]:
+    """Return those of some types that are filed under one of some categories. None stands for all categories."""
+    named = {*CATEGORIES} if categories is None else {*categories}
+    return [kind for kind in kinds if not named.isdisjoint(_USUAL_CATEGORIES.get(kind, CATEGORIES))]
+
+
+def emergencies_in(block: CommittedBlock) -> list[bytes]:
+    """Return the patients of a block's new emergencies."""
+    return [event.patient for _, event in block.events("access.emergency") if isinstance(event, EmergencyOpened)]
+
+
+def occasions_in(block: CommittedBlock) -> list[bytes]:
+    """Return the patients of a block's new emergencies, consents and treatments."""
+    events = (event for prefix in ("consent.", "treatment.") for _, event in block.events(prefix))
+    others = [event.patient for event in events if isinstance(event, ConsentGranted | TreatmentDeclared)]
+    return emergencies_in(block) + others
+
+
+def _opened_at(state: StateReader, patient: bytes, kinds: Sequence[str], member: str, now_ms: int) -> dict[str, int]:
+    """Return the types that a consent, treatment or emergency opens, each with the height of the newest one.
+
+    A later consent that lets the member add records counts too: the ledger may have refused some before.
+    """
+    found, names, adding_height = dict[str, int](), {*all_names(member, state)}, 0
+    for consent in _consents(state, patient, now_ms):
+        if _lets_add(consent.provision, names, (), ()):
+            adding_height = max(adding_height, consent.height)
+        opened = kinds_of(_opened_by(state, consent.provision, {*CATEGORIES}), kinds)
+        found = dict.fromkeys(opened, consent.height) | found
+        if len(found) == len(kinds):
+            break
+    if (height := max(_heights(state, patient, now_ms), default=None)) is not None:
+        found = {kind: max(height, found.get(kind, 0)) for kind in kinds}
+    return {kind: max(each, adding_height) for kind, each in found.items()}
+
+
+def _opened_by(state: StateReader, provision: Provision, around: set[str]) -> set[str]:
+    """Return the categories of which a provision may let somebody read or copy something, among those ``around`` it."""
+    if provision.actions and {"read", "share"}.isdisjoint(provision.actions):
+        return set()
+    within = around & {*(provision.categories or around)}
+    if provision.records:
+        entries = ((record, RECORDS.get(state, record)) for record in provision.records)
+        within &= {name for record, entry in entries if entry for name in load_kinds(state, record, entry).categories}
+    denied = (each for each in provision.provisions if each == _denial_of(each))
+    own = within - {name for each in denied for name in each.categories} if provision.effect == "permit" else set()
+    return own.union(*(_opened_by(state, each, within) for each in provision.provisions))
+
+
+def _denial_of(provision: Provision) -> Provision:
+    """Return the provision that denies the categories of another one without any further condition."""
+    return Provision(effect="deny", categories=provision.categories, provisions=provision.provisions)
+
+
+def may_add(state: StateReader, patient: bytes, member: str, now_ms: int) -> bool:
+    """Tell whether a member may add any records: it is the patient's hospital, or a consent lets it correct."""
+    person, names = PEOPLE.get(state, patient), {*all_names(member, state)}
+    if not isinstance(person, Patient) or person.member in names:
+        return isinstance(person, Patient)
+    granted = (each.provision for each in _consents(state, patient, now_ms))
+    return any(_lets_add(each, names, (), ()) for each in granted)
+
+
+def _lets_add(provision: Provision, names: set[str], actions: tuple[str, ...], members: tuple[str, ...]) -> bool:
+    """Tell whether a provision or one within it permits that. It has the ``actions`` and ``members`` around it."""
+    actions, members = provision.actions or actions, provision.members or members
+    if provision.effect == "permit" and "correct" in actions and not names.isdisjoint(members):
+        return True
+    return any(_lets_add(each, names, actions, members) for each in provision.provisions)
+
+
+def _consents(state: StateReader, patient: bytes, now_ms: int) -> Iterator[ConsentEntry]:
+    """Yield the consents that have not ended, the newest first."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    for _, consent in chain(newest, partial(CONSENTS.get, state), _CONSENTS_MAX):
+        end_s = consent.provision.period.end
+        if not consent.is_exclusion and consent.ended_ms is None and (end_s is None or now_ms // 1000 <= end_s):
+            yield consent
+
+
+def _heights(state: StateReader, patient: bytes, now_ms: int) -> Iterator[int]:
+    """Yield the heights of the treatments, and of the newest emergency, that have not ended."""
+    for name in (name for member in MEMBER_NAMES.get(state) for name in all_names(member, state)):
+        if treatment := load_treatment(state, patient, name, now_ms // 1000):
+            yield treatment.height
+    for number in reversed(range(CASE_COUNTS.get(state, patient))):
+        if (case := CASES.get(state, load_case_place(state, patient, number))) and permits(case, now_ms):
+            yield case.height
+            break

@@ -1,0 +1,41 @@
+"""Names the records that no member serves any more, because their hospital has left the network without a successor."""
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.ids import IdKind
+from node.config import SOURCE_SEARCHES
+from node.hospital.ehr.sync_triggers import kinds_of
+from node.hospital.member.threads import in_thread
+from node.hospital.records.sensitive import current_records
+from node.ledger.contracts.entries import CUSTODIANS
+from node.ledger.contracts.record_state import load_holders, load_kinds, serving_members
+from node.ledger.contracts.signers import acting_name
+
+
+async def gaps_of_unserved(
+    state: StateReader, patient: bytes, is_seen: Callable[[bytes], Awaitable[bool]]
+) -> list[RecordGap]:
+    """Return a gap for each hospital with such records, among those that the reader may know of."""
+    if all(acting_name(name, state) for name in CUSTODIANS.get(state, patient)):
+        return []
+    records, categories = defaultdict[str, list[str]](list), defaultdict[str, set[str]](set)
+    for record, member, names in await in_thread(_unserved, state, patient, reads_only=True):
+        if await is_seen(record):
+            records[member].append(IdKind.RECORD.id(record))
+            categories[member].update(names)
+    return [
+        RecordGap(member=member, cause="left", types=kinds_of(categories[member], SOURCE_SEARCHES), records=each)
+        for member, each in sorted(records.items())
+    ]
+
+
+def _unserved(state: StateReader, patient: bytes) -> list[tuple[bytes, str, tuple[str, ...]]]:
+    """Return each such record with its custodian and its categories."""
+    return [
+        (record, entry.custodian, load_kinds(state, record, entry).categories)
+        for record, entry in current_records(state, patient)
+        if not serving_members(state, load_holders(state, record, entry))
+    ]

@@ -1,0 +1,172 @@
+"""Remembers each patient's visits, and the messages that were carried out, so that a late message changes nothing.
+
+Integration engines send a message again after an outage, and not always in its order. The rows have only keyed
+digests and times.
+"""
+
+import logging
+from collections.abc import Mapping, Sequence
+from hashlib import blake2b
+from typing import Literal
+
+import msgspec
+
+from caretrace.protocol.treatment import Reason
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+
+DAY_MS = 86_400_000
+KEPT_MS = 365 * DAY_MS
+KEPT_MAX = 256
+"""How many visits, and how many messages, are kept under one number."""
+_PURPOSE = b"CARETRACE/visits/1"
+_FORMER_KEYS = b"keys of adopted visits"
+
+log = logging.getLogger("caretrace.source")
+
+
+class Visit(msgspec.Struct, frozen=True, array_like=True):
+    """A visit after its last message. ``event_s`` is the sender's time of that event, or 0. ``seen_ms`` is ours."""
+
+    state: Literal["open", "ended", "cancelled"]
+    reason: Reason
+    event_s: int
+    seen_ms: int
+    began_s: int = 0
+    """When it was admitted again after an end; 0 if it was not."""
+
+
+class History(msgspec.Struct):
+    """A patient's visits by the digest of their number (PV1-19), and when each message was carried out.
+
+    Both are in the order of their last change. A visit without a number is not remembered. ``protected_s`` is
+    the time of the newest event that has protected the patient.
+    """
+
+    visits: dict[str, Visit] = {}
+    messages: dict[str, int] = {}
+    protected_s: int = 0
+
+    def current(self, protections: Mapping[str, bool], event_s: int) -> dict[str, bool]:
+        """Note the protections of a message. Return them without the ends that are older than a protection."""
+        if any(protections.values()):
+            self.protected_s = max(self.protected_s, event_s)
+        return {name: is_set for name, is_set in protections.items() if is_set or not 0 < event_s < self.protected_s}
+
+    def has_ended(self, key: str, event_s: int) -> bool:
+        """Tell whether the visit of an admission has ended since. Some hospitals admit again under the same number."""
+        if (known := self.visits.get(key)) is None or known.state == "open":
+            return False
+        if event_s and known.event_s and event_s != known.event_s:
+            return event_s < known.event_s
+        return known.state == "ended"
+
+    def admit(self, key: str, visit: Visit) -> None:
+        """Note an admission. A visit that was a stay remains one until its end, like its treatment."""
+        known = self.visits.pop(key, None)
+        if known and known.state == "open":
+            reason = known.reason if known.reason == "inpatient" else visit.reason
+            visit = msgspec.structs.replace(visit, reason=reason, began_s=known.began_s)
+        elif known:
+            visit = msgspec.structs.replace(visit, began_s=visit.event_s)
+        if key:
+            self.visits[key] = visit
+
+    def discharge(self, key: str, visit: Visit, since_ms: int) -> Reason | None:
+        """Note the end of a visit. Return the kind of treatment that ends with it; None if another visit needs it.
+
+        Visits without a message ``since_ms`` do not count: many never get a discharge.
+        """
+        known, keys = self.visits.get(key), [*self.visits]
+        # A cancellation has the time of the event that it cancels.
+        if known and (known.state != "open" or (visit.state == "ended" and 0 < visit.event_s < known.began_s)):
+            return None
+        reason = "inpatient" if known and known.reason == "inpatient" else visit.reason
+        if not key:
+            return reason
+        # A patient has one stay at a time, so an earlier stay has ended, with or without a message.
+        rivals = keys[keys.index(key) + 1 :] if known and reason == "inpatient" else [e for e in keys if e != key]
+        self.visits.pop(key, None)
+        self.visits[key] = msgspec.structs.replace(visit, reason=reason)
+        others = (self.visits[each] for each in rivals)
+        is_needed = any(each.state == "open" and each.reason == reason and each.seen_ms >= since_ms for each in others)
+        return None if is_needed else reason
+
+    def rename(self, old: str, new: str) -> None:
+        """Give a visit another number."""
+        if new and new not in self.visits:
+            self.visits = {new if key == old else key: each for key, each in self.visits.items()}
+
+
+class Histories:
+    """Stores the histories by the hospital's numbers, also of patients without a file. All methods block."""
+
+    def __init__(self, data_keys: DataKeys) -> None:
+        """Read nothing yet."""
+        self._expired_ms = 0
+        self._rows, self._data_keys = data_keys.rows("visits"), data_keys
+
+    def adopt(self, old: DataKeys) -> None:
+        """Add a predecessor's histories, with the keys of their digests."""
+        theirs, keys = Histories(old), self._former_keys()
+        if rows := [*theirs._rows.items()]:
+            keys += [each for each in (old.derived_key(_PURPOSE), *theirs._former_keys()) if each not in keys]
+            self._data_keys.keep_known(_FORMER_KEYS, msgspec.msgpack.encode(keys))
+        with self._rows.store.together():
+            for name, row in rows:
+                self._rows.put(name, row)
+
+    def _digest(self, text: str, former_key: bytes = b"") -> str:
+        key = former_key or self._data_keys.derived_key(_PURPOSE)
+        return blake2b(text.encode(errors="surrogatepass"), digest_size=12, key=key).hexdigest()
+
+    def _former_keys(self) -> list[bytes]:
+        stored = self._data_keys.find_known(_FORMER_KEYS)
+        return msgspec.msgpack.decode(stored, type=list[bytes]) if stored else []
+
+    def key(self, text: str) -> str:
+        """Return the digest by which a history names a visit or a message; empty for no text."""
+        return self._digest(text) if text else ""
+
+    def of(self, numbers: Sequence[str], texts: Sequence[str] = ()) -> History:
+        """Return what is known under all numbers of a patient. Also a predecessor's ``texts`` have their ``key``."""
+        keys = [*self._former_keys(), b""]
+        own = {self._digest(text, key): self.key(text) for key in keys for text in texts}
+        found = [self._read(self._digest(each, key).encode()) for key in keys for each in dict.fromkeys(numbers)]
+        visits = sorted((pair for each in found for pair in each.visits.items()), key=lambda pair: pair[1].seen_ms)
+        messages = sorted((pair for each in found for pair in each.messages.items()), key=lambda pair: pair[1])
+        return History(
+            {own.get(key, key): each for key, each in visits},
+            {own.get(key, key): each for key, each in messages},
+            max(each.protected_s for each in found),
+        )
+
+    def keep(self, numbers: Sequence[str], history: History) -> None:
+        """Store a history under the numbers of a message."""
+        visits, messages = [*history.visits.items()][-KEPT_MAX:], [*history.messages.items()][-KEPT_MAX:]
+        newest = History(dict(visits), dict(messages), history.protected_s)
+        with self._rows.store.together():
+            for each in numbers:
+                self._rows.put(self._digest(each).encode(), msgspec.msgpack.encode(newest))
+
+    def expire(self, now_ms: int) -> None:
+        """Drop the histories without a message in ``KEPT_MS``. That reads them all, so it happens once a day."""
+        if now_ms < self._expired_ms + DAY_MS:
+            return
+        self._expired_ms = now_ms
+
+        def is_old(history: History) -> bool:
+            return max(history.messages.values(), default=0) < now_ms - KEPT_MS
+
+        for name in [name for name, row in self._rows.items() if is_old(msgspec.msgpack.decode(row, type=History))]:
+            with self._rows.store.together():
+                if is_old(self._read(name)):
+                    self._rows.remove(name)
+
+    def _read(self, name: bytes) -> History:
+        try:
+            row = self._rows.get(name)
+        except (RowDamagedError, DataKeyDamagedError) as error:
+            log.error("the list of a patient's visits is damaged, and begins again: %s", error)
+            return History()
+        return msgspec.msgpack.decode(row, type=History) if row else History()

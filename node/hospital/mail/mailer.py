@@ -1,0 +1,796 @@
+"""Mails the ledger's news to the people who have subscribed to it."""
+
+import logging
+import re
+import secrets
+import sqlite3
+import unicodedata
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from hashlib import sha256
+from hmac import compare_digest
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+import msgspec
+import trio
+from msgspec.structs import replace
+from nacl.exceptions import CryptoError
+from nacl.secret import Aead
+from typing_extensions import override
+
+from caretrace.keys.did import encode_did
+from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
+from caretrace.operations.mail import Language
+from caretrace.protocol.access import AccessServed, ReadsServed
+from caretrace.protocol.block import OUTCOME, Event
+from caretrace.protocol.consent import ConsentRequested, ExclusionEnded
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.emergency import EmergencyOpened
+from caretrace.protocol.people import DelegationMade, GuardianAppointed, KeyRotated, RecoveryStarted
+from node.hospital.mail.messages import (
+    Kind,
+    Line,
+    MailError,
+    MailServer,
+    Message,
+    MessageRefusedError,
+    news_text,
+    parse_address,
+    single_text,
+)
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Custodian
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import SingleJob
+from node.hospital.people.staff import Staff
+from node.hospital.records.guardian_limits import GuardianLimits
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.small_files import remove_remains, transaction
+from node.hospital.vault.store import ROWS_AT_ONCE, SecretRows, Store
+from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, acts_for
+from node.ledger.contracts.signers import DELEGATES, may_act
+from node.ledger.views.delegates import excluded_delegate
+from node.metrics import Metrics
+from storage.database import HistoryError
+from storage.ledger import Ledger
+
+T = TypeVar("T")
+log = logging.getLogger("caretrace.mail")
+
+
+# --- The store --------------------------------------------------------------------------------------------------------
+
+DAY_MS = 86_400_000
+QUIET_MS = 30 * DAY_MS
+_TABLES = """
+CREATE TABLE IF NOT EXISTS people (person BLOB PRIMARY KEY, sealed BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS notes (
+    id INTEGER PRIMARY KEY AUTOINCREMENT, person BLOB, mailbox TEXT, queued_ms INTEGER, due_ms INTEGER, sealed BLOB);
+CREATE INDEX IF NOT EXISTS by_mailbox ON notes (mailbox);
+CREATE TABLE IF NOT EXISTS readers (
+    person BLOB, patient BLOB, reader BLOB, time_ms INTEGER, PRIMARY KEY (person, patient, reader)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS by_time ON readers (time_ms);
+CREATE TABLE IF NOT EXISTS progress (id INTEGER PRIMARY KEY, content BLOB NOT NULL);
+"""
+_KEYED = b"keyed:"
+"""Begins an entry that is encrypted with its person's key. Release 0.5.0 only sealed them."""
+
+
+class Mailbox(msgspec.Struct, frozen=True, kw_only=True):
+    """An address, and what its owner has chosen. ``id`` is random, and ``key`` is the signing key that chose it."""
+
+    id: str
+    address: str
+    language: Language
+    names: bool
+    key: bytes
+    code: str
+    asked_ms: int
+    wrong_codes: int = 0
+    is_refused: bool = False
+
+
+class Subscriber(msgspec.Struct, frozen=True):
+    """A person's confirmed address, which gets news above ``since_height``, and one that waits for its code.
+
+    ``changes`` has the signing key and the time of each recent change that sent a message.
+    """
+
+    confirmed: Mailbox | None = None
+    pending: Mailbox | None = None
+    since_height: int = 0
+    changes: tuple[tuple[bytes, int], ...] = ()
+
+
+class Note(msgspec.Struct, frozen=True):
+    """One unsent line. It has its own copy of the address, so that a thief cannot redirect it."""
+
+    person: bytes
+    to: Mailbox
+    kind: Kind
+    time_ms: int
+    patient: bytes
+    actor: bytes = b""
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """The newest block that was searched for news. ``gaps`` are skipped blocks: first, last, and when that happened."""
+
+    height: int
+    gaps: tuple[tuple[int, int, int], ...] = ()
+
+
+class Bundle(NamedTuple):
+    """All unsent notes for one mailbox, up to the note ``last``. They become one message."""
+
+    mailbox: str
+    last: int
+    notes: list[Note]
+
+
+class MailStore:
+    """Stores people's addresses and the unsent news in one SQLite file, sealed to the member's encryption key.
+
+    Each change is one transaction, so a crash neither loses nor repeats news. Every call blocks on the disk. The file
+    is created with the first address.
+
+    SQLite may keep a deleted row. So each person's rows are also encrypted with a key in the custody store.
+    """
+
+    def __init__(self, path: Path, custodian: Custodian, store: Store) -> None:
+        """Use a file, and the member's keys."""
+        self._keys = SecretRows(store, "mail")
+        self._path = path
+        self._custodian = custodian
+
+    def load(self) -> tuple[set[bytes], Progress | None]:
+        """Return the people who have an entry, and how far the ledger was searched."""
+        if not self._path.exists():
+            return set(), None
+        with self._opened() as file:
+            row = file.execute("SELECT content FROM progress").fetchone()
+            people = {person for (person,) in file.execute("SELECT person FROM people")}
+        return people, msgspec.msgpack.decode(row[0], type=Progress) if row else None
+
+    def subscriber(self, person: bytes) -> Subscriber:
+        """Return a person's entry; an empty one if there is none."""
+        if not self._path.exists():
+            return Subscriber()
+        with self._opened() as file:
+            row = file.execute("SELECT sealed FROM people WHERE person = ?", (person,)).fetchone()
+        return (row and self._open(row[0], person, Subscriber)) or Subscriber()
+
+    def keep(self, person: bytes, entry: Subscriber, notes: Sequence[Note], progress: Progress, now_ms: int) -> None:
+        """Replace a person's entry, and queue the notes about that change."""
+        with self._opened() as file:
+            file.execute("BEGIN IMMEDIATE")
+            file.execute("REPLACE INTO people VALUES (?, ?)", (person, self._seal(entry, person)))
+            self._queue(file, notes, progress, now_ms)
+
+    def queue(self, notes: Sequence[Note], progress: Progress, now_ms: int) -> None:
+        """Queue the news of some blocks, without readers whom the person was told of within 30 days."""
+        with self._opened() as file:
+            file.execute("DELETE FROM readers WHERE time_ms < ?", (now_ms - 2 * QUIET_MS,))
+            new = [note for note in notes if note.kind != "read" or _is_new_reader(file, note)]
+            self._queue(file, new, progress, now_ms)
+
+    def _queue(self, file: sqlite3.Connection, notes: Sequence[Note], progress: Progress, now_ms: int) -> None:
+        rows = [(note.person, _mailbox_of(note), now_ms, self._seal(note, note.person)) for note in notes]
+        file.executemany("INSERT INTO notes (person, mailbox, queued_ms, due_ms, sealed) VALUES (?, ?, ?, 0, ?)", rows)
+        file.execute("REPLACE INTO progress VALUES (0, ?)", (msgspec.msgpack.encode(progress),))
+
+    def due(self, now_ms: int, limit: int) -> list[Bundle]:
+        """Return the notes of some mailboxes that are not postponed, the oldest first."""
+        with self._opened() as file:
+            query = "SELECT mailbox FROM notes WHERE due_ms <= ? ORDER BY id LIMIT ?"
+            mailboxes = dict.fromkeys(mailbox for (mailbox,) in file.execute(query, (now_ms, limit)))
+            query = "SELECT id, person, sealed FROM notes WHERE mailbox = ? ORDER BY id"
+            found = {mailbox: file.execute(query, (mailbox,)).fetchall() for mailbox in mailboxes}
+        return [
+            Bundle(mailbox, rows[-1][0], [note for _, who, sealed in rows if (note := self._open(sealed, who, Note))])
+            for mailbox, rows in found.items()
+            if rows
+        ]
+
+    def remove(self, bundle: Bundle) -> None:
+        """Remove notes that were sent, or never will be."""
+        with self._opened() as file:
+            file.execute("DELETE FROM notes WHERE mailbox = ? AND id <= ?", (bundle.mailbox, bundle.last))
+
+    def postpone(self, bundle: Bundle, due_ms: int) -> None:
+        """Let a mailbox wait, so that the others get their messages."""
+        with self._opened() as file:
+            file.execute("UPDATE notes SET due_ms = ? WHERE mailbox = ?", (due_ms, bundle.mailbox))
+
+    def expire(self, before_ms: int) -> int:
+        """Remove the notes that were queued before a time. Return the number of their mailboxes."""
+        with self._opened() as file:
+            mailboxes = file.execute("SELECT DISTINCT mailbox FROM notes WHERE queued_ms < ?", (before_ms,)).fetchall()
+            file.execute("DELETE FROM notes WHERE queued_ms < ?", (before_ms,))
+        return len(mailboxes)
+
+    def backlog(self) -> tuple[int, int | None]:
+        """Return the number of unsent messages, and when the oldest was queued."""
+        if not self._path.exists():
+            return 0, None
+        with self._opened() as file:
+            (count,) = file.execute("SELECT count(DISTINCT mailbox) FROM notes").fetchone()
+            # A postponed code usually has a mistyped address, which must not wake the operator.
+            query = "SELECT min(queued_ms) FROM notes WHERE due_ms = 0 OR mailbox NOT LIKE '%.code'"
+            (oldest_ms,) = file.execute(query).fetchone()
+        return count, oldest_ms
+
+    def forget(self, person: bytes) -> bool:
+        """Destroy all that is stored for a person. Return whether they had an entry."""
+        if not self._path.exists():
+            return False
+        with self._opened() as file:
+            file.execute("DELETE FROM notes WHERE person = ?", (person,))
+            file.execute("DELETE FROM readers WHERE person = ?", (person,))
+            had_entry = file.execute("DELETE FROM people WHERE person = ?", (person,)).rowcount > 0
+        self._keys.erase(person)
+        return had_entry
+
+    def move_some(self) -> bool:
+        """Encrypt some entries of release 0.5.0 with their people's keys. Return whether there were any."""
+        return self._convert("!=", self._encrypt)
+
+    def remove_remains(self) -> None:
+        """Leave nothing of their earlier form in the file."""
+        remove_remains(self._path, _TABLES)
+
+    def unpack(self) -> None:
+        """Give all entries the form of release 0.5.0, and destroy the keys."""
+        while self._path.exists() and self._convert("=", self._decrypt):
+            pass
+        self._keys.erase(*(person for person, _ in self._keys.items()))
+
+    def _convert(self, is_keyed: str, convert: Callable[[bytes, bytes], bytes]) -> bool:
+        count = 0
+        with self._opened() as file, self._keys.store.together():
+            file.execute("BEGIN IMMEDIATE")
+            for table in ("people", "notes"):
+                query = f"SELECT rowid, person, sealed FROM {table} WHERE substr(sealed, 1, 6) {is_keyed} ? LIMIT ?"  # noqa: S608
+                for row, person, sealed in file.execute(query, (_KEYED, ROWS_AT_ONCE)).fetchall():
+                    file.execute(f"UPDATE {table} SET sealed = ? WHERE rowid = ?", (convert(sealed, person), row))  # noqa: S608
+                    count += 1
+        return count > 0
+
+    def _encrypt(self, sealed: bytes, person: bytes) -> bytes:
+        """Call it in a transaction that writes, so that no other thread makes a key for this person."""
+        if (key := self._keys.get(person)) is None:
+            self._keys.put(person, key := secrets.token_bytes(Aead.KEY_SIZE))
+        return _KEYED + Aead(key).encrypt(sealed)
+
+    def _decrypt(self, stored: bytes, person: bytes) -> bytes:
+        """Return the sealed entry. It does not open if the person was forgotten, or if it is damaged."""
+        if not stored.startswith(_KEYED):
+            return stored
+        try:
+            return Aead(self._keys.get(person) or bytes(Aead.KEY_SIZE)).decrypt(stored.removeprefix(_KEYED))
+        except CryptoError:
+            return b"does not open"
+
+    def _opened(self) -> AbstractContextManager[sqlite3.Connection]:
+        return transaction(self._path, _TABLES)
+
+    def _seal(self, value: Subscriber | Note, person: bytes) -> bytes:
+        sealed = seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(value), b"mail" + person)
+        return self._encrypt(sealed, person)
+
+    def _open(self, sealed: bytes, person: bytes, form: type[T]) -> T | None:
+        try:
+            content = open_at_rest(self._custodian.encryption_secrets, self._decrypt(sealed, person), b"mail" + person)
+            return msgspec.msgpack.decode(content, type=form)
+        except (SealError, msgspec.DecodeError):
+            log.error("an entry of %s is damaged and is skipped; restore the file from a backup", self._path.name)
+            return None
+
+
+def _mailbox_of(note: Note) -> str:
+    return f"{note.to.id}.code" if note.kind == "code" else note.to.id
+
+
+def _is_new_reader(file: sqlite3.Connection, note: Note) -> bool:
+    key = (note.person, note.patient, note.actor)
+    told = file.execute("SELECT time_ms FROM readers WHERE (person, patient, reader) = (?, ?, ?)", key).fetchone()
+    if told and note.time_ms < told[0] + QUIET_MS:
+        return False
+    file.execute("REPLACE INTO readers VALUES (?, ?, ?, ?)", (*key, note.time_ms))
+    return True
+
+
+# --- News in the ledger -----------------------------------------------------------------------------------------------
+
+
+_NEWS_EVENTS = (
+    *(EmergencyOpened, ConsentRequested, AccessServed, ReadsServed),
+    *(KeyRotated, RecoveryStarted, DelegationMade, GuardianAppointed, ExclusionEnded),
+)
+# Most outcomes have none of these tags, and need not be decoded.
+_TAGS = re.compile("|".join(re.escape(str(each.__struct_config__.tag)) for each in _NEWS_EVENTS).encode())
+
+
+class News(NamedTuple):
+    """Something that ``actor`` did to a patient. ``access`` is the permit of a read."""
+
+    kind: Kind
+    patient: bytes
+    actor: bytes = b""
+    access: bytes = b""
+
+
+def _news_in(ledger: Ledger, heights: range) -> list[tuple[int, int, News]]:
+    """Return the news in some blocks, each with its height and its time. This blocks on the disk."""
+    return [
+        (height, ledger.header(height).time_ms, news)
+        for height in heights
+        for outcome in filter(_TAGS.search, ledger.outcomes(height))
+        for news in filter(None, map(_news_of, OUTCOME.decode(outcome).events))
+    ]
+
+
+def _news_of(event: Event) -> News | None:
+    news = None
+    match event:
+        case EmergencyOpened():
+            news = News("emergency", event.patient, event.practitioner)
+        case ConsentRequested():
+            news = News("request", event.patient, event.practitioner)
+        case KeyRotated():
+            news = News("key", event.person)
+        case RecoveryStarted():
+            news = News("recovery", event.patient, event.party)
+        case DelegationMade() | GuardianAppointed():
+            news = News("delegate", event.patient, event.delegate)
+        case ExclusionEnded() if event.delegate:
+            news = News("exclusion", event.patient, event.delegate)
+        case AccessServed():
+            news = News("read", event.patient, event.requester, event.access)
+        case ReadsServed() if event.reads:
+            news = News("read", event.patient, event.requester, event.reads[0].access)
+    return news
+
+
+def _audience(state: StateReader, news: News, time_s: int) -> Iterator[bytes]:
+    """Yield the patient, and the people who act for them and may know this. Nobody is told of their own act."""
+    access = ACCESSES.get(state, news.access) if news.kind == "read" else None
+    # An emergency has its own message.
+    if news.kind == "read" and (news.actor == news.patient or (access is not None and access.case is not None)):
+        return
+    for person in (news.patient, *DELEGATES.get(state, news.patient)):
+        delegate = excluded_delegate(state, news.patient, person, time_s)
+        if access and delegate and (access.study or not delegate.sees_record(state, access.record, None)):
+            continue
+        if person != news.actor and _may_know(state, person, news.kind, news.patient, time_s):
+            yield person
+
+
+def _may_know(state: StateReader, person: bytes, kind: Kind, patient: bytes, time_s: int) -> bool:
+    """Tell whether a person could also see this kind of news on the patient's pages."""
+    scope = "consent" if kind == "request" else "read"
+    return person == patient or may_act(state, patient, person, scope, time_s)
+
+
+# --- Subscriptions ----------------------------------------------------------------------------------------------------
+
+
+NEWS_MS = 7 * DAY_MS
+"""Older events get no message."""
+CODE_MS = DAY_MS
+CODE_DIGITS = 8
+CHANGES_PER_DAY = 10
+WRONG_CODES_MAX = 5
+BLOCKS_AT_ONCE = 64
+UNSAVED_BLOCKS_MAX = 1000
+
+
+class Subscriptions:
+    """The addresses of this member's people. One address gets a person's own news, and that of those they act for."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        store: MailStore,
+        limits: GuardianLimits,
+        on_queued: Callable[[], None],
+        *,
+        is_on: bool,
+    ) -> None:
+        """Use a store; ``is_on`` says whether the node can send mail."""
+        self._context = context
+        self._limits = limits
+        self.member = context.member
+        self.is_on = is_on
+        self._on_queued = on_queued
+        self._store = store
+        self._lock = trio.Lock()
+        self._people: set[bytes] | None = None
+        self._progress = self._saved = Progress(0)
+
+    async def show(self, person: bytes) -> Subscriber:
+        """Return a person's entry, without an address whose code has expired."""
+        entry = await in_thread(self._store.subscriber, person, reads_only=True)
+        pending = entry.pending
+        is_valid = (
+            pending and pending.asked_ms + CODE_MS > self._context.wall_ms() and pending.wrong_codes < WRONG_CODES_MAX
+        )
+        return entry if is_valid else replace(entry, pending=None)
+
+    async def choose(self, person: bytes, typed: str, language: Language, *, names: bool) -> Subscriber:
+        """Send a code to a new address, or change the choices for the confirmed one, which stays until then.
+
+        Raises:
+            MailError: the address is invalid, this node sends this person no mail, or they asked too often.
+        """
+        key, address, now_ms = self._key_of(person), parse_address(typed), self._context.wall_ms()
+        if not self.is_on:
+            raise MailError("mail.not_set_up", f"{self.member} has not set up a mail server")
+        async with self._lock:
+            entry = await self._current(person)
+            old = entry.confirmed
+            if old and old.address.lower() == address.lower():
+                kept = replace(entry, confirmed=replace(old, language=language, names=names, key=key), pending=None)
+                if (old.language, old.names) == (language, names):
+                    return entry if kept == entry else await self._keep(person, kept, [])
+                return await self._keep(person, _counted(kept, key, now_ms), [self._note(person, old, "changed")])
+            if entry.pending and (entry.pending.address, entry.pending.key) == (address, key):
+                # The code stays the same, because the first message may only be late.
+                pending = replace(entry.pending, language=language, names=names, asked_ms=now_ms, is_refused=False)
+            else:
+                code = f"{secrets.randbelow(10**CODE_DIGITS):0{CODE_DIGITS}}"
+                pending = Mailbox(
+                    id=secrets.token_hex(16),
+                    address=address,
+                    language=language,
+                    names=names,
+                    key=key,
+                    code=code,
+                    asked_ms=now_ms,
+                )
+            entry = _counted(replace(entry, pending=pending), key, now_ms)
+            return await self._keep(person, entry, [self._note(person, pending, "code")])
+
+    async def confirm(self, person: bytes, typed: str) -> Subscriber:
+        """Start to use the address that got this code, and tell the previous one. It may be repeated.
+
+        Raises:
+            MailError: the code is wrong or has expired.
+        """
+        key = self._key_of(person)
+        code = "".join(str(unicodedata.decimal(each)) for each in typed if each.isdecimal())
+        async with self._lock:
+            entry = await self._current(person)
+            old, new = entry.confirmed, entry.pending
+            if new is None or new.key != key:
+                if old and compare_digest(old.code, code):
+                    return entry
+                raise MailError("mail.no_code", "no address waits for a code, or its code has expired; ask again")
+            if not compare_digest(new.code, code):
+                await self._keep(person, replace(entry, pending=replace(new, wrong_codes=new.wrong_codes + 1)), [])
+                raise MailError("mail.wrong_code", "this is not the code that was sent")
+            since = entry.since_height if old else self._context.ledger.head.height
+            entry = replace(entry, confirmed=new, pending=None, since_height=since)
+            return await self._keep(person, entry, [self._note(person, old, "replaced")] if old else [])
+
+    async def turn_off(self, person: bytes) -> Subscriber:
+        """Remove a person's addresses. The confirmed one gets a last message, because a thief may have done this."""
+        async with self._lock:
+            entry = await self._current(person)
+            if not (entry.confirmed or entry.pending):
+                return entry
+            notes = [self._note(person, entry.confirmed, "removed")] if entry.confirmed else []
+            return await self._keep(person, Subscriber(changes=entry.changes), notes)
+
+    async def forget(self, person: bytes) -> bool:
+        """Remove a person's addresses and unsent messages, without a message. Return whether there was an entry."""
+        async with self._lock:
+            if self._people:
+                self._people.discard(person)
+            return await in_thread(self._store.forget, person)
+
+    async def adopt(self, old: MailStore) -> None:
+        """Add the confirmed addresses in a predecessor's store, for people who have no entry here."""
+        for person in (await in_thread(old.load))[0]:
+            confirmed = (await in_thread(old.subscriber, person)).confirmed
+            async with self._lock:
+                await self._collect()
+                if confirmed and person not in (self._people or ()):
+                    await self._keep(person, Subscriber(confirmed, since_height=self._context.ledger.head.height), [])
+
+    async def note_delivery(self, person: bytes, mailbox: str, *, is_refused: bool) -> None:
+        """Remember whether the mail server knows an address, so that its owner can see a typing error."""
+        async with self._lock:
+            entry = await self.show(person)
+            for field, each in (("confirmed", entry.confirmed), ("pending", entry.pending)):
+                if each and each.id == mailbox and each.is_refused != is_refused:
+                    await self._keep(person, replace(entry, **{field: replace(each, is_refused=is_refused)}), [])
+
+    async def announce_message(self, person: bytes, patient: bytes) -> None:
+        """Queue the news that a hospital has a message about a patient, if the person has an address."""
+        async with self._lock:
+            entry = await self._current(person)
+            if entry.confirmed and self.is_on:
+                note = Note(person, entry.confirmed, "message", self._context.wall_ms(), patient)
+                await self._keep(person, entry, [note])
+
+    async def collect(self) -> None:
+        """Queue the news in all blocks that were not searched yet."""
+        async with self._lock:
+            await self._collect()
+
+    async def _current(self, person: bytes) -> Subscriber:
+        # Attack: a thief replaces the key, and the address before the node has seen that block.
+        await self._collect()
+        return await self.show(person)
+
+    async def _collect(self) -> None:
+        ledger = self._context.ledger
+        if self._people is None:
+            self._people, saved = await in_thread(self._store.load, reads_only=True)
+            self._progress = self._saved = saved or Progress(ledger.head.height)
+        head, lowest, oldest_ms = ledger.head.height, max(ledger.history_from, 1), self._context.wall_ms() - NEWS_MS
+        if not (self._people and self.is_on):
+            self._progress = Progress(head)
+            return
+        gaps = [gap for gap in self._progress.gaps if gap[2] > oldest_ms]
+        height = self._progress.height
+        if height + 1 < lowest:
+            # The node has fetched the state instead of these blocks. They arrive later, the newest first.
+            gaps.append((height + 1, lowest - 1, self._context.wall_ms()))
+            height = lowest - 1
+        self._progress = Progress(height, tuple(gaps))
+        if not gaps and height >= head:
+            return
+        stored = range(lowest, head + 1)
+        # Usually only the newest blocks are new, and the search need not go back.
+        searched = stored if gaps else stored[height + 1 - lowest :]
+        recent = searched.start + bisect_left(searched, oldest_ms, key=lambda each: ledger.header(each).time_ms)
+        for gap in gaps:
+            if gap[1] <= head and (lowest <= gap[0] or lowest < recent):
+                rest = tuple(each for each in self._progress.gaps if each != gap)
+                await self._search(range(max(gap[0], recent), gap[1] + 1), Progress(height, rest))
+        await self._search(range(max(height + 1, recent), head + 1), Progress(max(height, head), self._progress.gaps))
+
+    async def _search(self, heights: range, progress: Progress) -> None:
+        notes, now_ms = [], self._context.wall_ms()
+        entries: dict[bytes, Subscriber] = {}
+        for start in range(0, len(heights), BLOCKS_AT_ONCE):
+            found = await in_thread(_news_in, self._context.ledger, heights[start : start + BLOCKS_AT_ONCE])
+            for height, time_ms, news in found:
+                for person in (self._people or set()) & set(_audience(self._context.state, news, now_ms // 1000)):
+                    entry = entries[person] = entries.get(person) or await self.show(person)
+                    if entry.confirmed and height > entry.since_height and not await self._is_closed(person, news):
+                        notes.append(Note(person, entry.confirmed, news.kind, time_ms, news.patient, news.actor))
+        # Blocks without news may be searched again after a restart, so most need no write.
+        if notes or progress.gaps != self._saved.gaps or progress.height > self._saved.height + UNSAVED_BLOCKS_MAX:
+            await in_thread(self._store.queue, notes, progress, now_ms)
+            self._saved = progress
+            self._on_queued()
+        self._progress = progress
+
+    async def _is_closed(self, person: bytes, news: News) -> bool:
+        """Tell whether news is about the read of a record that is closed to this person, as a guardian."""
+        access = ACCESSES.get(self._context.state, news.access) if news.kind == "read" else None
+        return access is not None and access.record in (await self._limits.closed_to(person, news.patient)).records
+
+    async def _keep(self, person: bytes, entry: Subscriber, notes: list[Note]) -> Subscriber:
+        assert self._people is not None, "the store was loaded"
+        await in_thread(self._store.keep, person, entry, notes, self._progress, self._context.wall_ms())
+        self._people.add(person)
+        self._saved = self._progress
+        if notes:
+            self._on_queued()
+        return entry
+
+    def _note(self, person: bytes, to: Mailbox, kind: Kind) -> Note:
+        return Note(person, to, kind, self._context.wall_ms(), person)
+
+    def _key_of(self, person: bytes) -> bytes:
+        entry = PEOPLE.get(self._context.state, person)
+        if entry is None or not acts_for(self.member, entry.member, self._context.state):
+            where = f"their own hospital, {entry.member}" if entry else "the hospital that has registered them"
+            raise MailError("mail.other_hospital", f"people get their messages from {where}")
+        return entry.signing_key
+
+
+def _counted(entry: Subscriber, key: bytes, now_ms: int) -> Subscriber:
+    """Count a change that sends a message.
+
+    Attack: somebody floods a stranger with codes. A thief cannot use up the share of the key that replaces theirs.
+    """
+    changes = tuple(each for each in entry.changes if each[1] > now_ms - DAY_MS)
+    if sum(by == key for by, _ in changes) >= CHANGES_PER_DAY:
+        raise MailError("mail.too_often", f"only {CHANGES_PER_DAY} changes a day are allowed; try again tomorrow")
+    return replace(entry, changes=(*changes, (key, now_ms)))
+
+
+# --- Sending ----------------------------------------------------------------------------------------------------------
+
+
+PAUSE_S = 1.0
+RETRY_S = 60.0
+POSTPONED_MS = 10 * 60_000
+LATE_S = 15 * 60
+MESSAGES_AT_ONCE = 20
+CODE_END = 6
+
+
+class _MailJob(SingleJob):
+    """One half of the mailer's work. A node that catches up waits, so that each person gets one message."""
+
+    needs_current_ledger = True
+    retry_s = RETRY_S
+
+    def __init__(self, context: MemberContext, job: Callable[[], Awaitable[bool]]) -> None:
+        super().__init__(context)
+        self._job = job
+
+    @override
+    async def do(self) -> bool:
+        return await self._job()
+
+
+class _NewsSearch(_MailJob):
+    """Queues the news of new blocks, also while the mail server hangs."""
+
+    name = "mail_news"
+    gather_s = PAUSE_S
+
+
+class _Dispatch(_MailJob):
+    """Sends the queued news, and postponed messages when they are due."""
+
+    name = "mail_messages"
+    follows_blocks = False
+    rescan_s = RETRY_S
+
+
+class Mailer:
+    """Follows the ledger, and sends one message for each address. A slow mail server holds up only one thread.
+
+    Attributes:
+        pages: the address of the node's pages, for the link; empty if it has none.
+        waiting: the number of unsent messages.
+        problem: why the last attempt failed; empty if it did not.
+    """
+
+    def __init__(
+        self,
+        context: MemberContext,
+        store: MailStore,
+        server: MailServer,
+        staff: Staff,
+        metrics: Metrics,
+        limits: GuardianLimits,
+    ) -> None:
+        """Connect the parts; nothing is read or sent before its ``followers`` run."""
+        self._context = context
+        sending = _Dispatch(context, self.send)
+        self.followers = (_NewsSearch(context, self._collect), sending) if server.is_set_up else ()
+        self.subscriptions = Subscriptions(context, store, limits, sending.rescan, is_on=server.is_set_up)
+        self.pages = ""
+        self.waiting = 0
+        self.problem = ""
+        self._store = store
+        self._server = server
+        self._staff = staff
+        self._metrics = metrics
+        self._oldest_ms: int | None = None
+        self._failing_since_ms: int | None = None
+        self._thread = trio.CapacityLimiter(1)
+
+    @property
+    def delay_s(self) -> float:
+        """For how long the oldest message has waited, or the store has failed."""
+        since_ms = self._failing_since_ms or self._oldest_ms
+        return 0 if since_ms is None else max(0, self._context.wall_ms() - since_ms) / 1000
+
+    def warning(self) -> str:
+        """Return a warning for the operator if messages are late."""
+        why = self.problem or "the mail server is slow, or the node is catching up"
+        return f"mail to patients is {self.delay_s // 60:.0f} minutes late: {why}" if self.delay_s >= LATE_S else ""
+
+    async def _collect(self) -> bool:
+        try:
+            await self.subscriptions.collect()
+        except (VaultError, HistoryError) as error:
+            self._failing_since_ms = self._failing_since_ms or self._context.wall_ms()
+            self._report(str(error))
+            return False
+        self._failing_since_ms = None
+        return True
+
+    async def send(self) -> bool:
+        """Queue the newest news, and send all that is due. Return False if the server or the store has failed."""
+        if not await self._collect():
+            return False
+        try:
+            await self._count()
+            if self._oldest_ms is not None and self._oldest_ms < self._context.wall_ms() - NEWS_MS:
+                self._give_up(
+                    await in_thread(self._store.expire, self._context.wall_ms() - NEWS_MS), "unsent for seven days"
+                )
+                await self._count()
+            while self.waiting and (due := await in_thread(self._store.due, self._context.wall_ms(), MESSAGES_AT_ONCE)):
+                await self._send(due)
+                await self._count()
+        except (MailError, VaultError) as error:
+            self._report(str(error))
+            return False
+        if not self.waiting:
+            self.problem = ""
+        return True
+
+    async def _send(self, bundles: Sequence[Bundle]) -> None:
+        messages = []
+        for bundle in bundles:
+            if message := await self._message(bundle):
+                messages.append((bundle, message))
+            else:
+                await in_thread(self._store.remove, bundle)
+        ended: list[tuple[Note, bool]] = []
+        if messages:
+            await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
+                self._deliver, messages, ended, limiter=self._thread, abandon_on_cancel=True
+            )
+        for note, is_refused in ended:
+            if is_refused or note.to.is_refused:
+                await self.subscriptions.note_delivery(note.person, note.to.id, is_refused=is_refused)
+
+    def _deliver(self, messages: Sequence[tuple[Bundle, Message]], ended: list[tuple[Note, bool]]) -> None:
+        """Send over one connection, and remove each message from the queue as soon as the server has it."""
+        with self._server.connected() as send:
+            for bundle, message in messages:
+                note, is_refused = bundle.notes[-1], False
+                try:
+                    send(message)
+                    self._metrics.mail_sent.inc()
+                except MessageRefusedError as error:
+                    is_refused = error.is_unknown_address or (error.is_permanent and note.kind == "code")
+                    if not is_refused:
+                        self._report(str(error))
+                        self._store.postpone(bundle, self._context.wall_ms() + POSTPONED_MS)
+                        continue
+                    self._give_up(1, str(error))
+                self._store.remove(bundle)
+                ended.append((note, is_refused))
+
+    async def _message(self, bundle: Bundle) -> Message | None:
+        """Write the message for a mailbox; None if its code or its delegations have ended meanwhile."""
+        state, now_s = self._context.state, self._context.wall_ms() // 1000
+        notes = [each for each in bundle.notes if _may_know(state, each.person, each.kind, each.patient, now_s)]
+        if not notes:
+            return None
+        to, entry = notes[-1].to, await self.subscriptions.show(notes[-1].person)
+        if notes[-1].kind == "code":
+            if entry.pending is None or entry.pending.id != to.id:
+                return None
+            text = single_text(to.language, "code", code=f"{to.code[:4]} {to.code[4:]}")
+        else:
+            now = entry.confirmed if entry.confirmed and entry.confirmed.id == to.id else to
+            lines = [self._line(each, names=each.to.names and now.names) for each in notes]
+            text = news_text(to.language, lines, self.pages)
+        # A restored backup uses the numbers of notes again, so the time is part of the id.
+        name = sha256(f"{bundle.mailbox} {bundle.last} {notes[-1].time_ms}".encode()).hexdigest()[:32]
+        return Message(name, to.address, to.language, *text)
+
+    def _line(self, note: Note, *, names: bool) -> Line:
+        actor = PEOPLE.get(self._context.state, note.actor) if names and note.actor else None
+        who = self._staff.name_of(note.actor, actor.member) if isinstance(actor, Practitioner) else None
+        other = encode_did(note.patient)[-CODE_END:] if names else ""
+        return Line(note.kind, note.time_ms, who or "", None if note.patient == note.person else other)
+
+    async def _count(self) -> None:
+        self.waiting, self._oldest_ms = await in_thread(self._store.backlog, reads_only=True)
+
+    def _report(self, problem: str) -> None:
+        if problem != self.problem:
+            log.warning("mail to patients waits, and the node tries again: %s", problem)
+        self.problem = problem
+
+    def _give_up(self, count: int, why: str) -> None:
+        self._metrics.mail_dropped.inc(count)
+        log.warning("messages to patients that are given up: %d (%s)", count, why)

@@ -1,0 +1,60 @@
+"""What every feature of a node works with: the member's keys, the ledger, the other members, and the clock."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import trio
+
+from caretrace.protocol.codec import Value
+from caretrace.protocol.declaring import DECLARED, StateReader
+from node.hospital.member.custodian import CommitFeed, Custodian, Peers
+from node.ledger.execution.includable import Rejection, Submit
+from storage.ledger import Ledger
+
+LEDGER_LAG_S = 5.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberContext:
+    """The parts of a node that its features share.
+
+    Attributes:
+        wall_ms: returns this machine's time in milliseconds since 1970.
+        is_current: tells whether the ledger has reached the other members since the start, and is not behind now.
+    """
+
+    custodian: Custodian
+    ledger: Ledger
+    commits: CommitFeed
+    submit: Submit
+    peers: Peers
+    wall_ms: Callable[[], int]
+    is_current: Callable[[], bool]
+
+    @property
+    def member(self) -> str:
+        """The name of this node's member."""
+        return self.custodian.member
+
+    @property
+    def state(self) -> StateReader:
+        """The state after the newest block."""
+        return self.ledger.state
+
+    def now_s(self) -> int:
+        """Return the time of the newest block or of this machine, whichever is later."""
+        return max(self.ledger.head.header.time_ms, self.wall_ms()) // 1000
+
+    async def send(self, call: Value, not_after_s: int) -> bytes | Rejection:
+        """Sign a call with the member's service key, and submit it. Return its id, or why this node rejects it."""
+        _, envelope = self.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
+        (answer,) = await self.submit((envelope,))
+        return answer
+
+    async def catch_up(self, height: int) -> bool:
+        """Wait up to 5 s for a block that another node already has. Return whether it is here."""
+        reached = self.ledger.head.header.height
+        with trio.move_on_after(LEDGER_LAG_S):
+            while reached < height and (newer := await self.commits.wait_above(reached)) > reached:
+                reached = newer
+        return reached >= height

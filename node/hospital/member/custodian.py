@@ -1,0 +1,162 @@
+"""Acts in the member's name: holds its keys, signs its calls, waits for their commit, and asks other members' nodes."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Annotated, Protocol
+
+import msgspec
+from nacl.utils import random
+
+from caretrace.protocol.block import Outcome
+from caretrace.protocol.codec import DecodeError, Uint, Value
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.refusals import REFUSALS, explain
+from caretrace.protocol.transaction import (
+    encode_body,
+    encode_envelope,
+    sign_body,
+)
+from node.ledger.contracts.entries import acts_for
+from node.ledger.contracts.signers import load_speaker
+from storage.ledger import Ledger
+
+# --- The member's keys ------------------------------------------------------------------------------------------------
+
+
+NONCE_BYTES = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Custodian:
+    """A member's name, its network, and its service and encryption keys (32 bytes each).
+
+    ``encryption_secrets`` has the secret of ``encryption_key`` first. The secrets of replaced keys follow, because data
+    that was sealed to them is not sealed again.
+    """
+
+    member: str
+    chain_id: bytes
+    service_key: bytes
+    encryption_key: bytes
+    service_seed: bytes = field(repr=False)
+    encryption_secrets: tuple[bytes, ...] = field(repr=False)
+
+    def sign(self, not_after_s: int, method: str, arguments: Value) -> tuple[bytes, bytes]:
+        """Create a call that the service key signs and this member pays for. Return its body and its envelope."""
+        nonce = random(NONCE_BYTES)
+        body = encode_body(self.chain_id, nonce, not_after_s, self.member, (self.service_key,), method, arguments)
+        return body, encode_envelope(body, (sign_body(body, self.service_seed),))
+
+
+def payer_for(custodian: Custodian, signers: Sequence[bytes], state: StateReader) -> str:
+    """Return the payer of a call that this node signs. After a merger, a person's calls name their old hospital."""
+    speaker = None if custodian.service_key in signers else load_speaker(state, signers[0])
+    return speaker[1].member if speaker and acts_for(custodian.member, speaker[1].member, state) else custodian.member
+
+
+# --- Waiting for a call -----------------------------------------------------------------------------------------------
+
+
+COMMIT_TIMEOUT_S = 60.0
+SERVED_TIMEOUT_S = 20.0
+"""How long a member waits for the call that records a release, before it releases a key."""
+
+
+class CommitFeed(Protocol):
+    """Notifies tasks that wait for commits."""
+
+    async def wait_for(self, tx_id: bytes, timeout_s: float) -> bool:
+        """Wait until a transaction has committed or was dropped; False if neither has happened in time."""
+        ...
+
+    @property
+    def why_dropped(self) -> Callable[[bytes], str]:
+        """Returns the code for why no block will contain a transaction; empty if one still may."""
+        ...
+
+    async def wait_above(self, height: int) -> int:
+        """Wait for a block above ``height``, and return the newest height. If the node stops, return at once."""
+        ...
+
+
+async def outcome_of(ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_s: float) -> Outcome | None:
+    """Return the outcome of a transaction; None if it was dropped, or is in no block after ``timeout_s``."""
+    place = ledger.locate(tx_id)
+    if place is None:
+        await commits.wait_for(tx_id, timeout_s)
+        place = ledger.locate(tx_id)
+    return None if place is None else ledger.outcome(*place)
+
+
+async def why_refused(
+    ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_s: float = COMMIT_TIMEOUT_S
+) -> tuple[str, str] | None:
+    """Wait for a call. If the ledger has not accepted it, return the reason as a code and in words; else None."""
+    outcome = await outcome_of(ledger, commits, tx_id, timeout_s)
+    if outcome is None:
+        code = commits.why_dropped(tx_id) or "tx.not_committed"
+        return code, f"{REFUSALS[code].words}: {tx_id.hex()}"
+    return None if outcome.code == "ok" else (outcome.code, explain(outcome)[1])
+
+
+# --- Requests to other members ----------------------------------------------------------------------------------------
+# Each service has its messages in the file of its subject. These parts are common to several services.
+
+
+CHUNK_BYTES_MAX = 1 << 20
+DETAIL_CHARACTERS_MAX = 256
+
+SealedKey = Annotated[bytes, msgspec.Meta(min_length=80, max_length=80)]
+Ciphertext = Annotated[bytes, msgspec.Meta(max_length=CHUNK_BYTES_MAX)]
+Detail = Annotated[str, msgspec.Meta(max_length=DETAIL_CHARACTERS_MAX)]
+ErrorCode = Annotated[str, msgspec.Meta(pattern=r"\A[a-z_.]{1,64}\Z")]
+
+
+class Chunk(Value, frozen=True, tag="chunk"):
+    """A piece of ciphertext, and the length of the whole ciphertext. The piece is empty at the end."""
+
+    size_bytes: Uint
+    data: Ciphertext
+
+
+class PeerRefusal(Value, frozen=True, tag="withheld"):
+    """The request is refused, with the reason as a code and in words."""
+
+    code: ErrorCode
+    detail: Detail
+
+
+class WithheldError(Exception):
+    """The custodian refuses to release something, and why."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        """Give the stable code and the reason."""
+        super().__init__(detail)
+        self.code = code
+
+
+def withheld_for(error: WithheldError | DecodeError) -> PeerRefusal:
+    """Return the answer that tells a peer why its request is refused."""
+    return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+
+
+class PeerUnreachableError(Exception):
+    """A member's node does not answer: it is not connected, too slow, or has ended the connection."""
+
+    code = "peer.unreachable"
+
+
+class Peers(Protocol):
+    """Requests to other members' nodes, over authenticated connections."""
+
+    async def request(self, member: str, service: str, payload: bytes, timeout_s: float) -> bytes:
+        """Send a request to a member's node, and return the answer.
+
+        Raises:
+            PeerUnreachableError: the node did not answer.
+        """
+        ...
+
+    def is_answering(self, member: str) -> bool:
+        """Tell whether an answer of a member's node has arrived in part, and the line is carrying the rest."""
+        ...

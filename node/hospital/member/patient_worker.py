@@ -1,0 +1,117 @@
+"""Follows work about patients that only blocks reveal, because the state has no list of it."""
+
+import logging
+from abc import abstractmethod
+from collections.abc import Iterable, Sequence
+from typing import ClassVar, NamedTuple, TypeVar
+
+from typing_extensions import override
+
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, encode
+from caretrace.protocol.transaction import decode_transaction
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import DataKeyDamagedError
+from storage.database import HistoryError
+
+BLOCKS_AT_ONCE = 64
+RANGES_MAX = 16
+"""Pruned blocks never arrive, so the oldest ranges are dropped."""
+
+T = TypeVar("T")
+
+log = logging.getLogger("caretrace.custody")
+
+
+class _Position(NamedTuple):
+    """The patients of all blocks up to ``height`` are finished or stored, except in the unread ranges of heights."""
+
+    height: Uint
+    unread: tuple[tuple[Uint, Uint], ...] = ()
+
+
+_PATIENTS: Form[tuple[bytes, ...]] = Form(tuple[Bytes32, ...], 16 << 20)
+_POSITION: Form[_Position] = Form(_Position, 32 * RANGES_MAX)
+
+
+class PatientFollower(Follower[bytes]):
+    """Stores its unfinished patients and its position in the chain beside the data keys, so backups have both.
+
+    A start reads the blocks after that position again, and blocks that a snapshot has skipped when they arrive. It
+    calls ``keys_in`` for them in a thread.
+    """
+
+    stored_as: ClassVar[bytes]
+    rescan_s = 300.0
+
+    def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
+        """Read nothing before ``run``."""
+        super().__init__(context)
+        self._data_keys = data_keys
+        self._start_height = context.ledger.head.height
+        self._stored: set[bytes] = set()
+        self._position: _Position | None = None
+
+    @abstractmethod
+    async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
+        """Do the work of some patients, and return the unfinished ones."""
+
+    @override
+    async def keys_due(self) -> set[bytes]:
+        """Return the stored patients, and those of the blocks that this node has missed. Store the new position."""
+        ledger, name = self._context.ledger, b"position of " + self.stored_as
+        position = stored = self._position
+        if position is None:
+            self._stored = {*await self._load(self.stored_as, _PATIENTS, ())}
+            position = await self._load(name, _POSITION, _Position(self._start_height))
+            position = _Position(self._start_height, (*position.unread, (position.height + 1, self._start_height)))
+        patients, unread = set[bytes](), []
+        for first, last in position.unread:
+            # After a restore, the blocks above the head are committed again.
+            if first <= (last_unread := await self._read(first, min(last, ledger.head.height), patients)):
+                unread.append((first, last_unread))
+        position = _Position(ledger.head.height, tuple(unread[-RANGES_MAX:]))
+        await self._store({*self._stored, *self.pending, *patients})
+        if position != stored:
+            await in_thread(self._data_keys.keep_known, name, encode(position))
+        self._position = position
+        return self._stored
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> set[bytes]:
+        """Call ``work_for``, and store the unfinished patients."""
+        unfinished = {*await self.work_for(keys)}
+        await self._store(self._stored - {*keys} | unfinished)
+        return unfinished
+
+    async def _read(self, first: int, last: int, patients: set[bytes]) -> int:
+        """Add the patients of the stored blocks in a range, newest first. Return the highest unread height."""
+        try:
+            while last >= (lowest := max(first, self._context.ledger.history_from, last - BLOCKS_AT_ONCE + 1)):
+                patients |= await in_thread(self._patients_in, range(lowest, last + 1), reads_only=True)
+                last = lowest - 1
+        except HistoryError as error:
+            log.debug("%s skips blocks that were pruned meanwhile: %s", self.name, error)
+        return last
+
+    def _patients_in(self, heights: range) -> set[bytes]:
+        ledger, patients = self._context.ledger, set[bytes]()
+        for height in heights:
+            transactions = [decode_transaction(each) for each in ledger.block(height).envelopes]
+            patients.update(self.keys_in(CommittedBlock(ledger.header(height), transactions, ledger.outcomes(height))))
+        return patients
+
+    async def _load(self, name: bytes, form: Form[T], otherwise: T) -> T:
+        try:
+            content = await in_thread(self._data_keys.find_known, name, reads_only=True)
+            return form.decode(content) if content else otherwise
+        except (DataKeyDamagedError, DecodeError) as error:
+            log.warning("cannot read the %s: %s", name.decode(), error)
+            return otherwise
+
+    async def _store(self, patients: set[bytes]) -> None:
+        if patients != self._stored:
+            await in_thread(self._data_keys.keep_known, self.stored_as, encode(sorted(patients)))
+            self._stored = patients

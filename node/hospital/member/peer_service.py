@@ -1,0 +1,108 @@
+"""Declares a request between members' nodes: its name, its two messages, and its answer to a malformed request.
+
+Each service is declared in the file of its subject. Its name and bytes never change, because older releases use them.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import wraps
+from typing import Any, Generic, TypeVar
+
+from caretrace.protocol.codec import DecodeError, Form, encode
+from node.hospital.member.custodian import Peers, PeerUnreachableError
+
+T = TypeVar("T")
+Request = TypeVar("Request")
+Answer = TypeVar("Answer")
+Part = TypeVar("Part")
+
+Handler = Callable[[str, bytes], Awaitable[bytes]]
+"""Gets the name of a peer and its encoded request, and returns the encoded answer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Codec(Generic[T]):
+    """The bytes of a message that is not simply a ``Form``. ``decode`` raises ``DecodeError``."""
+
+    decode: Callable[[bytes], T]
+    encode: Callable[[T], bytes]
+
+
+RAW: Codec[bytes] = Codec(bytes, bytes)
+"""A message that is sent as it is, such as an id."""
+
+
+def or_empty(form: Form[T]) -> Codec[T | None]:
+    """Return the codec of a message in which no bytes mean None."""
+    return Codec(
+        lambda data: form.decode(data) if data else None, lambda value: b"" if value is None else encode(value)
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class PeerService(Generic[Request, Answer]):
+    """One kind of request.
+
+    Attributes:
+        if_malformed: returns the answer to a request that cannot be decoded. Without it, the answer has no bytes.
+    """
+
+    name: str
+    request_form: Form[Request] | Codec[Request]
+    answer_form: Form[Answer] | Codec[Answer]
+    timeout_s: float
+    if_malformed: Callable[[DecodeError], Answer] | None = None
+    logger: str = "caretrace.custody"
+
+    async def request(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer:
+        """Return a member's answer.
+
+        Raises:
+            PeerUnreachableError, DecodeError: it did not answer, or its answer is malformed.
+        """
+        payload = _encode(self.request_form, request)
+        answer = await peers.request(member, self.name, payload, self.timeout_s if timeout_s is None else timeout_s)
+        return self.answer_form.decode(answer)
+
+    async def ask(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer | None:
+        """Return a member's answer. If there is none, or it is malformed, log the reason and return None."""
+        try:
+            return await self.request(peers, member, request, timeout_s)
+        except (PeerUnreachableError, DecodeError) as error:
+            # Followers retry a member that is offline every few seconds, and the node's status shows it.
+            level = logging.WARNING if isinstance(error, DecodeError) else logging.DEBUG
+            logging.getLogger(self.logger).log(level, "%s gave no answer to %s: %s", member, self.name, error)
+            return None
+
+    def handler(
+        self, method: Callable[[Part, str, Request], Awaitable[Answer]]
+    ) -> Callable[[Part, str, bytes], Awaitable[bytes]]:
+        """Decorate the method that answers a peer's decoded request. It becomes a ``Handler``."""
+
+        @wraps(method)
+        async def handle(part: Part, peer: str, payload: bytes) -> bytes:
+            try:
+                request = self.request_form.decode(payload)
+            except DecodeError as error:
+                logging.getLogger(self.logger).warning("%s sent a malformed request to %s: %s", peer, self.name, error)
+                return b"" if self.if_malformed is None else _encode(self.answer_form, self.if_malformed(error))
+            return _encode(self.answer_form, await method(part, peer, request))
+
+        vars(handle)["service"] = self
+        return handle
+
+
+def handlers_of(*parts: object) -> dict[str, Handler]:
+    """Return the decorated methods of a node's parts, by the name of their service."""
+    return {
+        method.service.name: getattr(part, name)
+        for part in parts
+        for kind in type(part).__mro__
+        for name, method in vars(kind).items()
+        if isinstance(getattr(method, "service", None), PeerService)
+    }
+
+
+def _encode(form: Form[Any] | Codec[Any], value: Any) -> bytes:
+    return form.encode(value) if isinstance(form, Codec) else encode(value)

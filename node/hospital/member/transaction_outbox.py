@@ -1,0 +1,191 @@
+"""Signs calls again until they are committed, also after a restart.
+
+Use this only for calls whose keys the node has, and that the ledger refuses the second time, such as a recall. Then a
+call counts once even if this node is behind, or lacks the block that has it.
+"""
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+
+import trio
+from nacl.utils import random
+from typing_extensions import override
+
+from caretrace.keys.private_file import sync_folder, write_private
+from caretrace.protocol.codec import DecodeError, Value, encode
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.signatures import public_key_of
+from caretrace.protocol.transaction import (
+    LASTING_S,
+    Transaction,
+    decode_transaction,
+    encode_body,
+    encode_envelope,
+    is_lasting,
+    sign_body,
+)
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import NONCE_BYTES, payer_for
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower
+from node.ledger.execution.includable import Rejection
+
+log = logging.getLogger("caretrace.custody")
+
+LIFETIME_S = 600
+_PASSING = ("mempool.full", "disk.full", "disk.failed", "tx.replayed", "tx.expired")
+
+
+class OwedCalls(Follower[Path]):
+    """Stores one envelope for each call until a block has it. A key is the file of a call."""
+
+    name = "owed_calls"
+    retry_s = 5.0
+    # A ledger that is behind may lack the block with the call.
+    needs_current_ledger = True
+
+    def __init__(self, context: MemberContext, folder: Path, seed_for: Callable[[bytes], bytes | None]) -> None:
+        """Use a folder, which is created when needed.
+
+        ``seed_for`` returns the seed that now signs for a public key, and may block.
+        """
+        super().__init__(context)
+        self._folder = folder
+        self._seed_for = seed_for
+        self._changing = trio.Lock()
+
+    async def submit(self, call: Value, seed: bytes) -> Transaction | Rejection:
+        """Sign, store and submit a call. If the same call is still pending, submit that one again."""
+        path = self._path(call, public_key_of(seed))
+        try:
+            return await self._submit_first(path, call, seed)
+        finally:
+            self.want(path)
+
+    async def store(self, calls: Sequence[tuple[Value, bytes]]) -> list[Transaction]:
+        """Sign and store new calls with their seeds. They are submitted in the next round, if no block has them then.
+
+        Nobody waits for them, so they are not synced.
+        """
+        signed = [self._signed(call, seed) for call, seed in calls]
+        paths = [self._path(each.arguments, each.body.signers[0]) for each in signed]
+        if signed:
+            async with self._changing:
+                await in_thread(partial(self._write, dict(zip(paths, signed, strict=True)), is_durable=False))
+        self.want(*paths)
+        return signed
+
+    def _path(self, call: Value, signer: bytes) -> Path:
+        return self._folder / sha256(encode((DECLARED[type(call)].name, signer, call))).hexdigest()
+
+    async def _submit_first(self, path: Path, call: Value, seed: bytes) -> Transaction | Rejection:
+        async with self._changing:
+            signed = self._read(path)
+            was_owed = signed is not None and not self._context.ledger.contains(signed.id)
+            if signed is None or not was_owed or self._has_expired(signed):
+                signed = await self._sign(path, call, seed)
+        (answer,) = await self._context.submit([signed.envelope])
+        if isinstance(answer, bytes) or answer.code == "tx.replayed":
+            return signed
+        if not was_owed:  # Otherwise an earlier caller was told that it is accepted.
+            await self._forget(path, signed)
+        return answer
+
+    @override
+    async def keys_due(self) -> list[Path]:
+        """Return the stored calls."""
+        return await in_thread(lambda: sorted(self._folder.glob("[0-9a-f]*")), reads_only=True)
+
+    @override
+    async def work(self, keys: Sequence[Path]) -> list[Path]:
+        """Remove the calls that are committed, and submit the others again."""
+        unfinished = []
+        async with self._changing:
+            keys = await in_thread(lambda: [path for path in keys if not self._remove_committed(path)]) if keys else []
+        for path in keys:
+            try:
+                await self._look_at(path)
+                if not await in_thread(path.exists, reads_only=True):
+                    continue
+            except OSError as error:
+                log.warning("cannot use the stored call %s: %s", path, error.strerror)
+            unfinished.append(path)
+        return unfinished
+
+    def _remove_committed(self, path: Path) -> bool:
+        with suppress(OSError):  # ``_look_at`` meets the error again, and logs it.
+            if (signed := self._read(path)) is None or self._context.ledger.contains(signed.id):
+                _remove(path)
+                return True
+        return False
+
+    async def _look_at(self, path: Path) -> None:
+        async with self._changing:
+            signed = self._read(path)
+            if signed is None or self._context.ledger.contains(signed.id):
+                await in_thread(_remove, path)
+                return
+            seed = None
+            if self._has_expired(signed):
+                seed = await in_thread(self._seed_for, signed.body.signers[0])
+                if seed is None:
+                    log.error("%s %s has failed: its key is no longer here", signed.method.name, signed.id.hex())
+                    await in_thread(_remove, path)
+                    return
+                expired, signed = signed, await self._sign(path, signed.arguments, seed)
+                log.info("%s %s has expired; it is now %s", signed.method.name, expired.id.hex(), signed.id.hex())
+        (answer,) = await self._context.submit([signed.envelope])
+        # A key that was replaced meanwhile is refused too. That call is signed with the new key when it expires.
+        if seed is not None and not isinstance(answer, bytes) and answer.code not in _PASSING:
+            log.error("%s %s has failed: %s", signed.method.name, signed.id.hex(), answer.detail)
+            await self._forget(path, signed)
+
+    def _has_expired(self, signed: Transaction) -> bool:
+        return signed.body.not_after_s < self._context.now_s()
+
+    async def _sign(self, path: Path, call: Value, seed: bytes) -> Transaction:
+        signed = self._signed(call, seed)
+        await in_thread(self._write, {path: signed})
+        return signed
+
+    def _signed(self, call: Value, seed: bytes) -> Transaction:
+        until_s = self._context.now_s() + (LASTING_S if is_lasting(call) else LIFETIME_S)
+        signers = [public_key_of(seed)]
+        payer = payer_for(self._context.custodian, signers, self._context.state)
+        about = (self._context.custodian.chain_id, random(NONCE_BYTES), until_s, payer, signers)
+        body = encode_body(*about, DECLARED[type(call)].name, call)
+        return decode_transaction(encode_envelope(body, [sign_body(body, seed)]))
+
+    def _write(self, calls: Mapping[Path, Transaction], *, is_durable: bool = True) -> None:
+        try:
+            if not self._folder.is_dir():
+                self._folder.mkdir(mode=0o700)
+                sync_folder(self._folder.parent)
+            for path, signed in calls.items():
+                write_private(path, signed.envelope, replace=True, is_durable=is_durable)
+        except OSError as error:
+            # A full disk must not prevent a recall.
+            log.warning("cannot store a call in %s, so it is not signed again: %s", self._folder, error.strerror)
+
+    def _read(self, path: Path) -> Transaction | None:
+        try:
+            return decode_transaction(path.read_bytes())
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except DecodeError as error:
+            log.error("the stored call %s is damaged, and is not submitted: %s", path, error)
+            return None
+
+    async def _forget(self, path: Path, signed: Transaction) -> None:
+        async with self._changing:
+            if (stored := self._read(path)) and stored.id == signed.id:
+                await in_thread(_remove, path)
+
+
+def _remove(path: Path) -> None:
+    # Not synced: a call that comes back after a crash is looked up again.
+    path.unlink(missing_ok=True)

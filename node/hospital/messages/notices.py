@@ -1,0 +1,112 @@
+"""Writes the notices that need no officer. Each has an id that follows from its subject, so none is written twice."""
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+from typing_extensions import override
+
+from caretrace.answers.product import RecallNotice
+from caretrace.keys.did import parse_did
+from caretrace.protocol.codec import tagged_digest
+from caretrace.protocol.emergency import EmergencyReviewed
+from caretrace.protocol.product import LotRecalled, UnitDispensed, UnusableDispensed
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, Follower, SingleJob
+from node.hospital.messages.store import Details, Message, MessageStore
+from node.ledger.contracts.emergency import CASE_COUNTS, CASES, load_case_place
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.views.rendering import show_time_ms
+
+ListRecalls = Callable[[], Sequence[RecallNotice]]
+# An older verdict is no news. The patient still sees it on the emergency's card.
+_VERDICT_NEWS_MS = 30 * 86_400_000
+
+
+def notice(kind: str, details: Details, time_ms: int, *subject: object) -> Message:
+    """Return a notice. Two of the same kind and ``subject`` are the same one."""
+    digest = tagged_digest(b"CARETRACE/notice/1", msgspec.json.encode((kind, *subject)))
+    return Message(id=digest[:16], kind=kind, time_ms=time_ms, details=details)
+
+
+class VerdictNotices(Follower[bytes]):
+    """Tells a patient that this member has found an emergency not justified. A key is the emergency."""
+
+    name = "verdict_notices"
+    needs_current_ledger = True
+
+    def __init__(self, context: MemberContext, store: MessageStore) -> None:
+        """Write the notices into ``store``."""
+        super().__init__(context)
+        self._store = store
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> list[bytes]:
+        """Return the emergencies that the block reviews."""
+        return [event.case for _, event in block.events("access.review") if isinstance(event, EmergencyReviewed)]
+
+    @override
+    async def keys_due(self) -> list[bytes]:
+        """Return the emergencies whose verdict is still news."""
+        return await in_thread(self._with_news, reads_only=True)
+
+    def _with_news(self) -> list[bytes]:
+        state = self._context.state
+        if (member := MEMBERS.get(state, self._context.member)) is None:
+            return []
+        key = member.organisation_key
+        cases = (load_case_place(state, key, number) for number in range(CASE_COUNTS.get(state, key)))
+        return [case for case in cases if self._news(case)]
+
+    def _news(self, case: bytes) -> tuple[bytes, Message] | None:
+        """Return the patient and the notice, if this member owes one."""
+        context, entry = self._context, CASES.get(self._context.state, case)
+        if entry is None or (entry.verdict, entry.reviewer) != ("unjustified", context.member):
+            return None
+        if (entry.reviewed_ms or 0) < context.wall_ms() - _VERDICT_NEWS_MS:
+            return None
+        return entry.patient, notice("unjustified", Details(time=show_time_ms(entry.time_ms)), context.wall_ms(), case)
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Write the missing notices."""
+        for patient, message in filter(None, map(self._news, keys)):
+            await self._store.add(patient, message)
+        return []
+
+
+class RecallNotices(SingleJob):
+    """Tells each patient who got a recalled pack or device from this member. A more serious recall is a new notice."""
+
+    name = "recall_notices"
+    # Implants that are known only by their lot are in no block.
+    rescan_s = 3600.0
+    needs_current_ledger = True
+
+    def __init__(self, context: MemberContext, store: MessageStore, list_recalls: ListRecalls) -> None:
+        """``list_recalls`` blocks, and returns the recalls that concern this member."""
+        super().__init__(context)
+        self._store = store
+        self._list_recalls = list_recalls
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> list[None]:
+        """Look after a recall, and after a pack that was given out during an outage."""
+        return [
+            None
+            for call, event in block.events("product.")
+            if isinstance(event, LotRecalled | UnusableDispensed)
+            or (isinstance(event, UnitDispensed) and call.method.name == "product.dispense/2")
+        ]
+
+    @override
+    async def do(self) -> bool:
+        """Write the missing notices."""
+        for recall in await in_thread(self._list_recalls, reads_only=True):
+            product = recall.product
+            name = " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {recall.gtin}"
+            for did in dict.fromkeys((*recall.patients, *recall.possibly)):
+                details = Details(about=name[:512], reference=recall.lot, is_uncertain=did in recall.possibly)
+                subject = (recall.gtin, recall.lot, recall.level, details.is_uncertain)
+                await self._store.add(parse_did(did), notice("recall", details, self._context.wall_ms(), *subject))
+        return True

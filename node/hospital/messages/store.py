@@ -1,0 +1,191 @@
+"""Keeps the messages between this hospital and its patients in the custody store, one row for each patient."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.records.chart_holds import Closures
+from node.hospital.records.guardian_limits import NOTHING_CLOSED, GuardianLimits
+from node.hospital.vault.data_keys import DataKeys
+from node.ledger.contracts.signers import DELEGATES, reads_as_patient
+from node.ledger.views.delegates import excluded_delegate
+
+WORDS_MAX = 4000
+DUE_MS = 28 * 86_400_000
+"""GDPR Article 12(3) gives a month for the answer to a request. This is the shortest month."""
+_KIND = "messages"
+
+Words = Annotated[str, msgspec.Meta(max_length=WORDS_MAX)]
+_Line = Annotated[str, msgspec.Meta(max_length=512)]
+
+
+class Details(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The part of a message that only the hospital and its readers see.
+
+    Attributes:
+        about: who looked, the title of a record, the name of a product, or the member that has another file.
+        time: when the look happened.
+        reference: the number of the look, or the recalled lot.
+        is_uncertain: a recall names single devices, and the patient's may be one of them.
+    """
+
+    words: Words = ""
+    about: _Line = ""
+    time: _Line = ""
+    reference: _Line = ""
+    is_uncertain: bool = False
+    answer: Words = ""
+
+
+class Message(msgspec.Struct, frozen=True, kw_only=True):
+    """A request of its ``author``, or without one a notice of the hospital.
+
+    Attributes:
+        outcome: ``agreed``, ``declined`` or ``withdrawn``; empty for a notice, and while a request is open.
+        ended_by: the officer who answered. Patients do not learn the name.
+        is_erased: the details are destroyed, as the author or the patient wanted.
+        seen_by: who has seen the notice or the answer.
+    """
+
+    id: bytes
+    kind: str
+    time_ms: int
+    details: Details
+    author: bytes = b""
+    record: bytes = b""
+    outcome: str = ""
+    ended_ms: int = 0
+    ended_by: str = ""
+    is_erased: bool = False
+    seen_by: tuple[bytes, ...] = ()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it is a request that waits for the hospital's answer."""
+        return bool(self.author) and not self.outcome
+
+    def news_ms(self, reader: bytes) -> int:
+        """Return the time of the notice or the answer; 0 if there is none, or the reader has seen it."""
+        if reader in self.seen_by or self.is_erased:
+            return 0
+        return self.ended_ms if self.author else self.time_ms
+
+
+Change = Callable[[list[Message]], list[Message]]
+
+
+class MessageStore:
+    """This member's messages.
+
+    Attributes:
+        on_change: is called with a patient after their messages have changed.
+    """
+
+    def __init__(self, context: MemberContext, data_keys: DataKeys, limits: GuardianLimits, closures: Closures) -> None:
+        """``limits`` and ``closures`` say who must not get a patient's notices."""
+        self.on_change: Callable[[bytes], None] = lambda _: None
+        self._context = context
+        self._rows = data_keys.rows(_KIND)
+        self._limits = limits
+        self._closures = closures
+        self._changing = trio.Lock()
+        self._open_counts: dict[bytes, int] | None = None
+
+    async def of(self, patient: bytes) -> list[Message]:
+        """Return all messages about a patient, the oldest first."""
+        return _decode(await in_thread(self._rows.get, patient, reads_only=True))
+
+    async def open_counts(self) -> dict[bytes, int]:
+        """Return each patient who has messages, with the number of their open requests."""
+        async with self._changing:
+            if self._open_counts is None:
+                rows = await in_thread(lambda: [*self._rows.items()], reads_only=True)
+                self._open_counts = {patient: _count_open(_decode(row)) for patient, row in rows}
+            return dict(self._open_counts)
+
+    async def change(self, patient: bytes, change: Change, *, erases: bool = False) -> None:
+        """Replace a patient's messages. With ``erases``, the earlier ones are destroyed at once."""
+        async with self._changing:
+            old = await self.of(patient)
+            if (new := change(old)) == old:
+                return
+            await in_thread(self._keep, patient, new, erases)
+            if self._open_counts is not None:
+                self._open_counts[patient] = _count_open(new)
+        self.on_change(patient)
+
+    def _keep(self, patient: bytes, messages: list[Message], erases: bool) -> None:
+        with self._rows.store.together():
+            if erases:
+                self._rows.erase(patient)
+            if messages:
+                self._rows.put(patient, msgspec.msgpack.encode(messages))
+
+    async def add(self, patient: bytes, *new: Message) -> None:
+        """Add those messages whose ids the patient does not have yet."""
+        await self.change(patient, lambda old: [*old, *_without(new, old)])
+
+    async def mark_seen(self, patient: bytes, reader: bytes, ids: Sequence[bytes]) -> None:
+        """Note that a reader has seen these notices and answers."""
+
+        def seen(each: Message) -> Message:
+            return replace(each, seen_by=(*each.seen_by, reader)) if each.id in ids and each.news_ms(reader) else each
+
+        await self.change(patient, lambda old: [*map(seen, old)])
+
+    async def forget(self, patient: bytes) -> None:
+        """Destroy all messages about a patient."""
+        await self.change(patient, lambda _: [], erases=True)
+
+    async def adopt(self, old: DataKeys) -> None:
+        """Add the messages in a predecessor's store."""
+        for patient, row in await in_thread(lambda: [*old.rows(_KIND).items()], reads_only=True):
+            await self.add(patient, *_decode(row))
+
+    # --- Who sees what ------------------------------------------------------------------------------------------------
+
+    def readers(self, patient: bytes) -> list[bytes]:
+        """Return the patient, and the people who now read for them."""
+        state, now_s = self._context.state, self._context.now_s()
+        people = (patient, *DELEGATES.get(state, patient))
+        return [each for each in people if reads_as_patient(state, patient, each, now_s)]
+
+    async def shown_to(self, reader: bytes, patient: bytes) -> list[Message]:
+        """Return the messages about a patient that a person may see.
+
+        The patient sees all. Others see their own requests, and the notices unless anything is hidden from them:
+        the name of a recalled medicine can tell a diagnosis. A frozen file may be in the wrong hands, so it shows
+        only one's own requests.
+        """
+        messages = await self.of(patient) if reader in self.readers(patient) else []
+        freezes = await in_thread(self._closures.freezes, patient, reads_only=True)
+        if freezes or not messages:
+            return [each for each in messages if each.author == reader]
+        if reader == patient:
+            return messages
+        is_excluded = excluded_delegate(self._context.state, patient, reader, self._context.now_s()) is not None
+        is_limited = is_excluded or await self._limits.closed_to(reader, patient) != NOTHING_CLOSED
+        return [each for each in messages if each.author == reader or not (each.author or is_limited)]
+
+
+def forget_in(data_keys: DataKeys, patient: bytes) -> None:
+    """Destroy a patient's messages in a predecessor's store. This blocks."""
+    data_keys.rows(_KIND).erase(patient)
+
+
+def _decode(row: bytes | None) -> list[Message]:
+    return msgspec.msgpack.decode(row, type=list[Message]) if row else []
+
+
+def _count_open(messages: Iterable[Message]) -> int:
+    return sum(each.is_open for each in messages)
+
+
+def _without(new: Iterable[Message], old: Iterable[Message]) -> list[Message]:
+    known = {each.id for each in old}
+    return [each for each in new if each.id not in known]

@@ -1,0 +1,752 @@
+"""Keeps patients' sealed keys, so that a passkey or a printed sheet opens them on any device. No node can open them.
+
+A patient signs the list of their boxes. Their own hospital stores it, and so does a second one that the list names.
+Only a newer list of the patient replaces it, so neither hospital can destroy the other's copy (docs/spec/key-boxes.md).
+"""
+
+import logging
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import islice
+from pathlib import Path
+from typing import Annotated, Literal, NamedTuple
+from urllib.parse import urlsplit
+
+import msgspec
+import trio
+from typing_extensions import override
+
+from caretrace.hosts import is_loopback
+from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
+from caretrace.protocol.signatures import SignatureError, verify_signature
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.peer_service import RAW, PeerService, or_empty
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower, unfinished_of
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.small_files import remove_remains, transaction
+from node.hospital.vault.store import ROWS_AT_ONCE, SecretRows, Store
+from node.ledger.contracts.entries import MEMBER_NAMES, PEOPLE, Patient, former_hospitals, present_name
+from node.ledger.contracts.signers import acting_names, load_signing_keys
+
+log = logging.getLogger("caretrace.custody")
+
+
+# --- Storage ----------------------------------------------------------------------------------------------------------
+
+
+_TABLES = """
+CREATE TABLE IF NOT EXISTS lists (patient BLOB PRIMARY KEY, partner TEXT NOT NULL, digest BLOB NOT NULL, signed BLOB);
+CREATE INDEX IF NOT EXISTS by_partner ON lists (partner, patient, digest);
+CREATE TABLE IF NOT EXISTS places (place BLOB PRIMARY KEY, patient BLOB NOT NULL) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS by_patient ON places (patient);
+CREATE TABLE IF NOT EXISTS missed (patient BLOB PRIMARY KEY, boxes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS uses (
+    patient BLOB, place BLOB, made_on TEXT, used_s INTEGER, used_on TEXT, PRIMARY KEY (patient, place)
+) WITHOUT ROWID;
+"""
+_LISTS = "SELECT patient, digest, signed, coalesce(boxes, x''), partner FROM lists LEFT JOIN missed USING (patient)"
+
+
+class _Row(msgspec.Struct, frozen=True, array_like=True):
+    """A list in the custody store, with all that its index needs."""
+
+    signed: bytes
+    missed: bytes
+    partner: str
+    places: Sequence[bytes]
+
+
+class BoxUse(NamedTuple):
+    """What this node has seen of a box: the kind of device that added it, and its last use. None means unknown."""
+
+    made_on: str | None = None
+    used_s: int | None = None
+    used_on: str | None = None
+
+
+class _PlaceTakenError(Exception):
+    """A list names the place of another patient's box."""
+
+
+class KeyBoxStore:
+    """Stores one signed list for each patient. Every call blocks on the disk.
+
+    A list is a row of the custody store, so a box that its patient removes is destroyed. An SQLite file finds the
+    lists. Its column ``signed`` and its table ``missed`` have only those of release 0.5.0, until they are moved.
+    ``partner`` is the other member that keeps a list, or empty.
+    """
+
+    def __init__(self, path: Path, store: Store) -> None:
+        """Use a file, which is created with the first list."""
+        self.path = path
+        self._rows = SecretRows(store, "boxes")
+
+    def load(self, patient: bytes) -> bytes:
+        """Return a patient's list; empty if there is none."""
+        return self._contents(patient)[0]
+
+    def missed(self, patient: bytes) -> bytes:
+        """Return the changes that a patient made in another list, and that the stored one lacks; usually empty."""
+        return self._contents(patient)[1]
+
+    def find(self, place: bytes) -> bytes:
+        """Return the list that has a place; empty if there is none."""
+        rows = self._select("SELECT patient FROM places WHERE place = ?", place)
+        return self.load(rows[0][0]) if rows else b""
+
+    def lists(self) -> list[tuple[bytes, bytes]]:
+        """Return all patients, each with their list."""
+        patients = self._select("SELECT patient FROM lists")
+        return [(patient, signed) for (patient,) in patients if (signed := self.load(patient))]
+
+    def digests(self, partner: str, after: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        """Return the patients whose lists a partner keeps too, in order, each with the digest of the list."""
+        query = "SELECT patient, digest FROM lists WHERE partner = ? AND patient > ? ORDER BY patient LIMIT ?"
+        found = self._select(query, partner, after, limit)
+        # If the store is older than the file and lacks a list, the partner must see a difference.
+        return [(patient, digest if self._is_stored(patient) else bytes(32)) for patient, digest in found]
+
+    def _is_stored(self, patient: bytes) -> bool:
+        return bool(self._rows.get(patient) or self.load(patient))
+
+    def keep(self, patient: bytes, partner: str, signed: bytes, places: Sequence[bytes], missed: bytes) -> None:
+        """Replace a patient's list durably.
+
+        Raises:
+            _PlaceTakenError, VaultFullError, VaultUnreachableError: nothing changed.
+        """
+        row = _Row(signed, missed, partner, places)
+        with self._opened() as file:
+            try:
+                self._index(file, patient, row, "ABORT")
+            except sqlite3.IntegrityError:
+                raise _PlaceTakenError from None
+            self._rows.put(patient, msgspec.msgpack.encode(row))
+
+    def _index(self, file: sqlite3.Connection, patient: bytes, row: _Row, if_taken: str) -> None:
+        self._delete(file, patient)
+        file.execute("INSERT INTO lists VALUES (?, ?, ?, NULL)", (patient, row.partner, sha256(row.signed).digest()))
+        file.executemany(f"INSERT OR {if_taken} INTO places VALUES (?, ?)", [(each, patient) for each in row.places])  # noqa: S608
+
+    def uses(self, patient: bytes) -> dict[bytes, BoxUse]:
+        """Return what is noted about a patient's boxes, by their places."""
+        if not self.path.exists():
+            return {}
+        with self._opened() as file:
+            rows = file.execute("SELECT place, made_on, used_s, used_on FROM uses WHERE patient = ?", (patient,))
+            return {place: BoxUse(*noted) for place, *noted in rows}
+
+    def note_added(self, patient: bytes, places: Iterable[bytes], device: str) -> None:
+        """Note on which kind of device some boxes were added."""
+        with self._opened() as file:
+            rows = [(patient, each, device or None) for each in places]
+            file.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, NULL, NULL)", rows)
+
+    def note_use(self, patient: bytes, place: bytes, now_s: int, device: str) -> None:
+        """Note that a box was fetched."""
+        with self._opened() as file:
+            query = "INSERT INTO uses VALUES (?1, ?2, NULL, ?3, ?4) ON CONFLICT DO UPDATE SET used_s = ?3, used_on = ?4"
+            file.execute(query, (patient, place, now_s, device or None))
+
+    def keep_uses(self, patient: bytes, places: Iterable[bytes]) -> None:
+        """Forget what is noted about all other boxes of a patient."""
+        if others := self.uses(patient).keys() - places:
+            with self._opened() as file:
+                rows = [(patient, each) for each in others]
+                file.executemany("DELETE FROM uses WHERE patient = ? AND place = ?", rows)
+
+    def remove(self, patient: bytes) -> None:
+        """Destroy a patient's list."""
+        self._rows.erase(patient)
+        with self._opened() as file:
+            self._delete(file, patient)
+            file.execute("DELETE FROM uses WHERE patient = ?", (patient,))
+
+    def move_some(self) -> bool:
+        """Move some lists of release 0.5.0 into the custody store. Return whether there were any."""
+        with self._opened() as file:
+            file.execute("BEGIN IMMEDIATE")
+            some = file.execute(f"{_LISTS} WHERE signed NOT NULL LIMIT ?", (ROWS_AT_ONCE,)).fetchall()
+            with self._rows.store.together():
+                for patient, _, signed, missed, partner in some:
+                    places = [
+                        each for (each,) in file.execute("SELECT place FROM places WHERE patient = ?", (patient,))
+                    ]
+                    self._rows.put(patient, msgspec.msgpack.encode(row := _Row(signed, missed, partner, places)))
+                    self._index(file, patient, row, "ABORT")
+        return bool(some)
+
+    def remove_remains(self) -> None:
+        """Leave nothing of the moved lists in the file."""
+        remove_remains(self.path, _TABLES)
+
+    def unpack(self) -> None:
+        """Move all lists back into the file, for release 0.5.0."""
+        if lists := [(patient, signed, self.missed(patient)) for patient, signed in self.lists()]:
+            with self._opened() as file:
+                file.executemany("UPDATE lists SET signed = ?2 WHERE patient = ?1", [each[:2] for each in lists])
+                file.executemany("REPLACE INTO missed VALUES (?, ?)", [each[::2] for each in lists if each[2]])
+        self._rows.erase(*(patient for patient, _ in self._rows.items()))
+
+    def _contents(self, patient: bytes) -> tuple[bytes, bytes]:
+        """Return a patient's list and missed changes."""
+        if not (found := self._select(f"{_LISTS} WHERE patient = ?", patient)):
+            return b"", b""
+        _, digest, signed, missed, _ = found[0]
+        if signed:
+            return signed, missed
+        if (row := self._row(patient)) and sha256(row.signed).digest() != digest:
+            # The file is older than the store: a crash came between both writes, or a backup copied it first.
+            row = self._index_again(patient)
+        return (row.signed, row.missed) if row else (b"", b"")
+
+    def _index_again(self, patient: bytes) -> _Row | None:
+        with self._opened() as file:
+            file.execute("BEGIN IMMEDIATE")
+            if row := self._row(patient):
+                self._index(file, patient, row, "IGNORE")
+        return row
+
+    def complete_index(self) -> Iterator[None]:
+        """Add the lists that the file lacks or has outdated. This yields after each list, so callers can pause."""
+        rows = self._rows.items()
+        while some := dict(islice(rows, ROWS_AT_ONCE)):
+            marks = ", ".join("?" * len(some))
+            query = f"SELECT patient, digest FROM lists WHERE patient IN ({marks})"  # noqa: S608
+            indexed = {row[0]: row[1] for row in self._select(query, *some)}
+            for patient, content in some.items():
+                if indexed.get(patient) != sha256(msgspec.msgpack.decode(content, type=_Row).signed).digest():
+                    self._index_again(patient)
+                yield
+
+    def drop_index(self) -> None:
+        """Remove a damaged file, unless it may still have the lists of release 0.5.0. Only its notes are lost."""
+        if any(self._rows.items()):
+            for ending in ("-journal", ""):
+                Path(f"{self.path}{ending}").unlink(missing_ok=True)
+
+    def _row(self, patient: bytes) -> _Row | None:
+        content = self._rows.get(patient)
+        return msgspec.msgpack.decode(content, type=_Row) if content else None
+
+    def _delete(self, file: sqlite3.Connection, patient: bytes) -> None:
+        file.execute("DELETE FROM lists WHERE patient = ?", (patient,))
+        file.execute("DELETE FROM places WHERE patient = ?", (patient,))
+        file.execute("DELETE FROM missed WHERE patient = ?", (patient,))
+
+    def _select(self, query: str, *values: bytes | str | int) -> list[tuple[bytes, ...]]:
+        if not self.path.exists():
+            return []
+        with self._opened() as file:
+            return file.execute(query, values).fetchall()
+
+    def _opened(self) -> AbstractContextManager[sqlite3.Connection]:
+        return transaction(self.path, _TABLES)
+
+
+# --- Key boxes --------------------------------------------------------------------------------------------------------
+
+
+BOXES_MAX = 8
+"""For each key. While a key is being replaced, a list has boxes of both."""
+ENTRIES_MAX = 32
+LIST_BYTES_MAX = 48 * 1024
+REQUESTS_PER_HOUR = 100
+INVENTORY_PAGE = 4096
+RETRY_S = 60.0
+PAUSE_S = 0.05
+"""Between two exchanges in the background. A peer answers 100 requests a second, including those for records."""
+_HOUR_MS = 3600_000
+
+
+class KeyBox(Value, frozen=True, kw_only=True):
+    """A key that is sealed for one passkey or sheet. If ``sealed`` is empty, the patient has removed that opener.
+
+    ``key`` is the public signing key of the sealed secrets. ``site`` and ``credential`` identify a passkey.
+    """
+
+    place: Bytes32
+    key: Bytes32
+    kind: Literal["passkey", "sheet"]
+    made_s: Uint
+    site: Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9.-]{0,255}\Z")]
+    credential: Annotated[bytes, msgspec.Meta(max_length=1023)]
+    sealed: Annotated[bytes, msgspec.Meta(max_length=256)]
+
+
+class BoxList(Value, frozen=True):
+    """All boxes of a patient. It replaces the list of the time ``previous_ms``. ``keeper`` has the second copy."""
+
+    chain_id: Bytes32
+    patient: Bytes32
+    time_ms: Uint
+    previous_ms: Uint
+    keeper: MemberName | None
+    boxes: Annotated[tuple[KeyBox, ...], msgspec.Meta(max_length=ENTRIES_MAX)]
+
+
+class _SignedList(Value, frozen=True):
+    content: bytes
+    signer: Bytes32
+    signature: Bytes64
+
+
+class _Offer(Value, frozen=True):
+    """The sender's list of a patient, or none, and the height of its ledger. The answer is the receiver's list."""
+
+    patient: Bytes32
+    height: Uint
+    signed: bytes
+
+
+class _Inventory(Value, frozen=True):
+    """The address of a member's pages, and a part of the patients whose lists both keep, each with a digest."""
+
+    address: Annotated[str, msgspec.Meta(pattern=r"\A(https?://[a-z0-9.:\[\]-]{1,255})?\Z")]
+    digests: Annotated[tuple[tuple[Bytes32, Bytes32], ...], msgspec.Meta(max_length=INVENTORY_PAGE)]
+
+
+class _MissedChanges(Value, frozen=True):
+    """Boxes that the patient added or removed at one hospital, while the newest list was made at the other."""
+
+    boxes: Annotated[tuple[KeyBox, ...], msgspec.Meta(max_length=ENTRIES_MAX)]
+
+
+_MISSED: Form[_MissedChanges] = Form(_MissedChanges, 2 * LIST_BYTES_MAX)
+_LIST: Form[BoxList] = Form(BoxList, LIST_BYTES_MAX)
+_SIGNED: Form[_SignedList] = Form(_SignedList, LIST_BYTES_MAX)
+BOXES_SERVICE: PeerService[_Offer, bytes] = PeerService(
+    "custody.key-boxes", Form(_Offer, LIST_BYTES_MAX + 64), RAW, timeout_s=3.0
+)
+INVENTORY_SERVICE: PeerService[bytes, _Inventory | None] = PeerService(
+    "custody.key-box-inventory", RAW, or_empty(Form(_Inventory, 128 * INVENTORY_PAGE)), timeout_s=20.0
+)
+
+
+class KeyBoxError(Exception):
+    """A box cannot be found, or a list cannot be stored; ``code`` is stable."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        """Give the code and the reason."""
+        super().__init__(detail)
+        self.code = code
+
+
+@dataclass(frozen=True, slots=True)
+class _VerifiedList:
+    """A list with a valid signature. ``age`` is 0 if the patient's current key signed it, 1 for the previous one."""
+
+    signed: bytes
+    content: BoxList
+    age: int
+    hospital: str
+    former: tuple[str, ...]
+
+    @property
+    def rank(self) -> tuple[int, int, bytes]:
+        # Attack: the thief of a replaced key signs a list with a later time.
+        return -self.age, self.content.time_ms, self.signed
+
+    def lacks(self, earlier: "_VerifiedList") -> tuple[KeyBox, ...]:
+        """Return the changes in an earlier list of the same key that this one was made without."""
+        if earlier.age != self.age or earlier.rank >= self.rank or earlier.content.time_ms == self.content.previous_ms:
+            return ()
+        return tuple(box for box in _merged(self.content.boxes, earlier.content.boxes) if box not in self.content.boxes)
+
+    def partner_of(self, member: str) -> str | None:
+        """Return the other member that keeps this list: empty if there is none, None if ``member`` is no keeper."""
+        keeper = None if self.content.keeper == self.hospital else self.content.keeper  # They have merged.
+        # Passkeys open only at the hospital where they were made, so an earlier one keeps its copy current.
+        if member == self.hospital:
+            return keeper or ""
+        return self.hospital if member == keeper or member in self.former else None
+
+    def is_between(self, *members: str) -> bool:
+        """Tell whether all these members keep this list."""
+        return all(self.partner_of(member) is not None for member in members)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptBoxes:
+    """A patient's boxes at this node. Only the two hospitals that keep them accept changes (``is_kept_here``).
+
+    ``keeper`` is the second hospital that the list names, and ``next_keeper`` the one that the next list must name.
+    ``partner`` is the other one of the two hospitals, with the ``address`` of its pages if that is known. ``is_copied``
+    says that it has just answered with the same list.
+    """
+
+    time_ms: int
+    boxes: tuple[KeyBox, ...]
+    is_kept_here: bool
+    keeper: str | None
+    next_keeper: str | None
+    partner: str | None
+    address: str | None
+    is_copied: bool
+    uses: Mapping[bytes, BoxUse]
+
+
+class KeyBoxes(Follower[str]):
+    """The boxes of this hospital's patients, and the second copies for other hospitals. A key is such a hospital."""
+
+    name = "key_boxes"
+    retry_s = RETRY_S
+
+    def __init__(self, context: MemberContext, store: KeyBoxStore) -> None:
+        """Use a node's parts. Nothing is compared with other members before ``run``."""
+        super().__init__(context)
+        self.address = ""
+        """The address of this node's pages. Without one, no other hospital chooses it for a second copy."""
+        self._member, self._chain_id = context.member, context.custodian.chain_id
+        self._store = store
+        self._addresses: dict[str, str] = {}
+        self._once_equal: set[str] = set()
+        self._changing = trio.Lock()
+        self._hour = 0
+        self._requests: Counter[bytes] = Counter()
+
+    async def find(self, place: bytes, device: str = "") -> bytes:
+        """Return the sealed key at a place, and note this use. Only the owner of an opener can compute its place.
+
+        Raises:
+            KeyBoxError: there is no such box, it was removed, or the ledger does not name its key.
+        """
+        patient, _ = await self._box_at(place)
+        # This node may have restored a backup from before the patient removed the box.
+        with suppress(PeerUnreachableError, KeyBoxError):
+            kept = await self._load(patient)
+            partner = kept and kept.partner_of(self._member)
+            if partner and partner not in self._once_equal and self._has_request_left(self._patient(patient)):
+                await self._exchange(partner, patient)
+        _, sealed = await self._box_at(place)
+        await self._note(self._store.note_use, patient, place, self._context.wall_ms() // 1000, device)
+        return sealed
+
+    async def _note(self, write: Callable[..., None], *values: object) -> None:
+        """Write a note about boxes. A full disk must not keep a patient from signing in."""
+        try:
+            await in_thread(write, *values)
+        except VaultError as error:
+            log.warning("the device and the last use of a passkey were not noted: %s", error)
+
+    async def _box_at(self, place: bytes) -> tuple[bytes, bytes]:
+        """Return the patient and the sealed key, by what this node has stored."""
+        signed = await in_thread(self._store.find, place, reads_only=True)
+        content = _LIST.decode(_SIGNED.decode(signed).content) if signed else None
+        box = content and {each.place: each for each in await self._boxes(content)}.get(place)
+        if not (content and box):
+            raise KeyBoxError("key_box.unknown", "this node keeps no such box")
+        current, *replaced = load_signing_keys(self._context.state, content.patient)
+        # A replaced key still opens what was sealed to it, so it does not leave either.
+        if not box.sealed or box.key in replaced:
+            raise KeyBoxError("key_box.removed", "the patient has removed this box, or replaced its key")
+        if box.key != current:
+            raise KeyBoxError("key_box.not_in_force", "the ledger does not name the key in this box yet")
+        return content.patient, box.sealed
+
+    async def show(self, patient: bytes) -> KeptBoxes:
+        """Return a patient's boxes, after a comparison with the other hospital's copy.
+
+        Raises:
+            KeyBoxError: this is no patient.
+        """
+        return await self._compared(patient, may_ask=self._has_request_left(self._patient(patient)))
+
+    async def take_over(self, patient: bytes) -> bool:
+        """Fetch the boxes of a patient who has chosen this hospital. Return False if somebody has not answered.
+
+        If the earlier hospital has left, any other member may have the second copy.
+        """
+        if not former_hospitals(self._context.state, patient):
+            return True
+        is_answered = True
+        for member in self._former(patient) or MEMBER_NAMES.get(self._context.state):
+            if member != self._member:
+                try:
+                    await self._exchange(member, patient)
+                except PeerUnreachableError:
+                    is_answered = False
+        return is_answered
+
+    async def _compared(self, patient: bytes, *, may_ask: bool) -> KeptBoxes:
+        if may_ask and await self._load(patient) is None:
+            await self.take_over(patient)
+        entry, kept = self._patient(patient), await self._load(patient)
+        partner = kept.partner_of(self._member) if kept else None
+        # After a restore, the hospital that would be chosen again may have a list that is missing here.
+        asked = partner or (self._keeper(patient, None) if entry.member == self._member else None)
+        is_copied = False
+        if asked and may_ask:
+            with suppress(PeerUnreachableError):
+                is_copied = await self._exchange(asked, patient)
+            kept = await self._load(patient)
+            if partner and not is_copied:
+                self.want(partner)
+        is_home = entry.member == self._member
+        if kept is None:
+            return KeptBoxes(
+                time_ms=0,
+                boxes=(),
+                is_kept_here=is_home,
+                keeper=None,
+                next_keeper=self._keeper(patient, None) if is_home else None,
+                partner=None,
+                address=None,
+                is_copied=False,
+                uses={},
+            )
+        content, other = kept.content, kept.partner_of(self._member) or None
+        return KeptBoxes(
+            time_ms=content.time_ms,
+            boxes=await self._boxes(content),
+            is_kept_here=True,
+            keeper=content.keeper,
+            next_keeper=self._keeper(patient, kept),
+            partner=other,
+            address=self._addresses.get(other or "") or None,
+            is_copied=is_copied,
+            uses=await in_thread(self._store.uses, patient, reads_only=True),
+        )
+
+    async def change(self, patient: bytes, signed: bytes, device: str = "") -> KeptBoxes:
+        """Store a patient's next list, and send it to the other hospital. The same list again changes nothing.
+
+        Raises:
+            KeyBoxError: the list is invalid, is not based on the stored one, or belongs to other hospitals.
+            VaultError: the disk failed, and nothing changed.
+        """
+        entry, offered = self._patient(patient), self._checked(patient, signed)
+        content = offered.content
+        if offered.age:
+            raise KeyBoxError("key_box.invalid", "a replaced key has signed the list")
+        if (
+            not content.previous_ms
+            < content.time_ms
+            <= max(self._context.wall_ms() + _HOUR_MS, content.previous_ms + 1)
+        ):
+            raise KeyBoxError("key_box.invalid", "the list's time is not after the previous one, or is in the future")
+        if not self._has_request_left(entry):
+            raise KeyBoxError("key_box.too_often", "this key has asked about its boxes too often in this hour")
+        async with self._changing:
+            kept = await self._load(patient)
+            if kept is None and entry.member != self._member:
+                raise KeyBoxError("key_box.other_hospital", f"send the list to {entry.member}")
+            if kept is None or kept.signed != signed:
+                expected = (kept.content.time_ms if kept else 0, self._keeper(patient, kept))
+                if (content.previous_ms, content.keeper) != expected:
+                    raise KeyBoxError("key_box.changed", "the list or its second hospital has changed; fetch it again")
+                known = {box.place for box in await self._boxes(kept.content)} if kept else set()
+                await self._keep(offered, await self._carried(kept, offered))
+                added = {box.place for box in content.boxes if box.sealed} - known
+                await self._note(self._store.note_added, patient, added, device)
+        return await self._compared(patient, may_ask=True)
+
+    async def adopt(self, patient: bytes, signed: bytes) -> None:
+        """Store a list from a predecessor's backup, if it is newer and this member keeps that patient's boxes now."""
+        try:
+            offered = self._checked(patient, signed)
+            if offered.partner_of(self._member) is not None:
+                await self._keep_if_newer(offered)
+        except KeyBoxError as error:
+            log.warning("a list of key boxes from a backup is not stored: %s", error)
+
+    @BOXES_SERVICE.handler
+    async def on_offer(self, peer: str, offer: _Offer) -> bytes:
+        """Store a peer's list if it is newer, and answer with this node's. Others than its two keepers get nothing."""
+        try:
+            await self._context.catch_up(offer.height)
+            if offer.signed:
+                offered = self._checked(offer.patient, offer.signed)
+                if not offered.is_between(self._member, peer):
+                    return b""
+                replaced = await self._load(offer.patient)
+                await self._keep_if_newer(offered)
+                if replaced and offered.lacks(replaced):
+                    return replaced.signed  # The peer needs these changes too.
+            kept = await self._load(offer.patient)
+        except (KeyBoxError, VaultError) as error:
+            log.warning("a list of key boxes from %s is not stored: %s", peer, error)
+            return b""
+        return kept.signed if kept and (offer.signed or kept.is_between(self._member, peer)) else b""
+
+    @INVENTORY_SERVICE.handler
+    async def on_inventory(self, peer: str, after: bytes) -> _Inventory | None:
+        """Answer with the digests of the lists that the peer keeps too, for patients after this one."""
+        try:
+            digests = await in_thread(self._store.digests, peer, after, INVENTORY_PAGE, reads_only=True)
+        except VaultError as error:
+            log.warning("the key boxes cannot be listed for %s: %s", peer, error)
+            return None
+        return _Inventory(self.address, tuple(digests))
+
+    @override
+    async def keys_due(self) -> list[str]:
+        """Return all other members. This node or one of them may have restored a backup."""
+        return [member for member in MEMBER_NAMES.get(self._context.state) if member != self._member]
+
+    @override
+    async def work(self, keys: Sequence[str]) -> list[str]:
+        """Compare the lists with these members, and exchange those that differ."""
+        return await unfinished_of(keys, self._compare)
+
+    async def _compare(self, peer: str) -> bool:
+        after: bytes | None = b""
+        is_equal = True
+        try:
+            while after is not None and peer in MEMBER_NAMES.get(self._context.state):
+                after, is_page_equal = await self._compare_page(peer, after)
+                is_equal &= is_page_equal
+        except (PeerUnreachableError, DecodeError, KeyBoxError, VaultError) as error:
+            # It may be offline, run an older release, or know patients whom this ledger does not have yet.
+            log.debug("key boxes were not compared with %s: %s", peer, error)
+            return False
+        if is_equal:
+            self._once_equal.add(peer)
+        return is_equal
+
+    async def _compare_page(self, peer: str, after: bytes) -> tuple[bytes | None, bool]:
+        """Exchange the lists that differ on one page. Return where the next page begins, and whether all are equal."""
+        theirs, is_equal = await INVENTORY_SERVICE.request(self._context.peers, peer, after), True
+        if theirs is None:
+            return None, False
+        self._addresses[peer] = theirs.address
+        own = await in_thread(self._store.digests, peer, after, INVENTORY_PAGE, reads_only=True)
+        ends = [page[-1][0] for page in (own, theirs.digests) if len(page) == INVENTORY_PAGE and page[-1][0] > after]
+        end = min(ends, default=None)
+        for patient in sorted({patient for patient, _ in set(own) ^ set(theirs.digests)}):
+            if end is None or patient <= end:
+                # Attack: a peer lists invented patients without end.
+                self._patient(patient)
+                is_equal &= await self._exchange(peer, patient)
+                await trio.sleep(PAUSE_S)
+        return end, is_equal
+
+    async def _exchange(self, peer: str, patient: bytes) -> bool:
+        """Send a peer this node's list, and store its answer if that is newer. Return whether both are equal now."""
+        kept = await self._load(patient)
+        signed = kept.signed if kept and kept.is_between(self._member, peer) else b""
+        offer = _Offer(patient, self._context.ledger.head.header.height, signed)
+        answer = await BOXES_SERVICE.request(self._context.peers, peer, offer)
+        if not answer or answer == signed:
+            return bool(answer)
+        try:
+            return await self._keep_if_newer(self._checked(patient, answer))
+        except KeyBoxError as error:
+            log.warning("a list of key boxes from %s is not stored: %s", peer, error)
+            return False
+
+    async def _keep_if_newer(self, offered: _VerifiedList) -> bool:
+        async with self._changing:
+            kept = await self._load(offered.content.patient)
+            if kept is None or offered.rank > kept.rank:
+                await self._keep(offered, await self._carried(kept, offered))
+                return True
+            if missed := kept.lacks(offered):
+                await self._keep(kept, (*await self._missed(kept.content.patient), *missed))
+            return False
+
+    async def _carried(self, kept: _VerifiedList | None, newer: _VerifiedList) -> tuple[KeyBox, ...]:
+        """Return the changes that outlast the stored list. A new key ends them, because a thief may have made them."""
+        if kept is None or kept.age != newer.age:
+            return ()
+        return (*await self._missed(kept.content.patient), *newer.lacks(kept))
+
+    async def _missed(self, patient: bytes) -> tuple[KeyBox, ...]:
+        stored = await in_thread(self._store.missed, patient, reads_only=True)
+        return _MISSED.decode(stored).boxes if stored else ()
+
+    async def _boxes(self, content: BoxList) -> tuple[KeyBox, ...]:
+        return _merged(content.boxes, await self._missed(content.patient))
+
+    async def _keep(self, offered: _VerifiedList, changes: Sequence[KeyBox]) -> None:
+        patient, partner = offered.content.patient, offered.partner_of(self._member)
+        if partner is None:
+            await in_thread(self._store.remove, patient)
+            return
+        missed = tuple(box for box in _merged(offered.content.boxes, changes) if box not in offered.content.boxes)
+        # The store refuses a list that has one place twice.
+        places = [box.place for box in offered.content.boxes]
+        places += [box.place for box in missed if box.place not in places]
+        stored = encode(_MissedChanges(missed)) if missed else b""
+        try:
+            await in_thread(self._store.keep, patient, partner, offered.signed, places, stored)
+        except _PlaceTakenError:
+            raise KeyBoxError("key_box.invalid", "a place of the list belongs to another box") from None
+        in_use = [box.place for box in _merged(offered.content.boxes, changes) if box.sealed]
+        await self._note(self._store.keep_uses, patient, in_use)
+
+    async def _load(self, patient: bytes) -> _VerifiedList | None:
+        signed = await in_thread(self._store.load, patient, reads_only=True)
+        return self._checked(patient, signed) if signed else None
+
+    def _checked(self, patient: bytes, signed: bytes) -> _VerifiedList:
+        """Check that a current or replaced key of the patient has signed a list, for this network."""
+        hospital, keys = self._patient(patient).member, load_signing_keys(self._context.state, patient)
+        try:
+            statement = _SIGNED.decode(signed)
+            content = _LIST.decode(statement.content)
+            verify_signature(statement.signer, b"CARETRACE/key-boxes/1" + statement.content, statement.signature)
+        except (DecodeError, SignatureError) as error:
+            raise KeyBoxError("key_box.invalid", f"this is no signed list of boxes: {error}") from None
+        if (content.chain_id, content.patient) != (self._chain_id, patient) or statement.signer not in keys:
+            raise KeyBoxError("key_box.invalid", "the list belongs to another patient or network")
+        if max(Counter(box.key for box in content.boxes if box.sealed).values(), default=0) > BOXES_MAX:
+            raise KeyBoxError("key_box.too_many", f"a key has at most {BOXES_MAX} boxes")
+        return _VerifiedList(signed, content, keys.index(statement.signer), hospital, self._former(patient))
+
+    def _former(self, patient: bytes) -> tuple[str, ...]:
+        return acting_names(former_hospitals(self._context.state, patient), self._context.state)
+
+    def _patient(self, patient: bytes) -> Patient:
+        """Return a patient's entry, with the member that is their hospital now."""
+        entry = PEOPLE.get(self._context.state, patient)
+        if not isinstance(entry, Patient):
+            raise KeyBoxError("identity.not_patient", "only patients have key boxes")
+        return msgspec.structs.replace(entry, member=present_name(entry.member, self._context.state))
+
+    def _keeper(self, patient: bytes, kept: _VerifiedList | None) -> str | None:
+        """Return the hospital for the second copy. It stays while it is a member, because the sheet names it."""
+        members = MEMBER_NAMES.get(self._context.state)
+        if kept and kept.content.keeper in members and kept.content.keeper != kept.hospital:
+            return kept.content.keeper
+        usable = [name for name in members if self._is_usable(self._addresses.get(name, ""))]
+        return min(usable, key=lambda name: sha256(patient + name.encode()).digest(), default=None)
+
+    def _is_usable(self, address: str) -> bool:
+        """Tell whether this node's patients can reach other pages. On loopback, they can only on a test network."""
+        return bool(address) and (not _is_local(address) or _is_local(self.address))
+
+    def _has_request_left(self, patient: Patient) -> bool:
+        """Count a write or a request to a peer. A thief cannot use up the share of the key that replaces theirs."""
+        if (hour := self._context.wall_ms() // _HOUR_MS) != self._hour:
+            self._hour, self._requests = hour, Counter()
+        self._requests[patient.signing_key] += 1
+        return self._requests[patient.signing_key] <= REQUESTS_PER_HOUR
+
+
+def _merged(newest: Iterable[KeyBox], changes: Iterable[KeyBox]) -> tuple[KeyBox, ...]:
+    """Return the boxes of a list with the changes from other lists. A removal always counts."""
+    boxes = {box.place: box for box in newest}
+    for box in changes:
+        if box.place in boxes:
+            if not box.sealed:
+                boxes[box.place] = msgspec.structs.replace(boxes[box.place], sealed=b"")
+        # Attack: a hospital offers an old list again, after a full list has dropped the removal of one of its boxes.
+        elif len(boxes) < ENTRIES_MAX:
+            of_key = sum(each.key == box.key for each in boxes.values() if each.sealed)
+            if of_key < BOXES_MAX or not box.sealed:
+                boxes[box.place] = box
+    return tuple(boxes.values())
+
+
+def _is_local(address: str) -> bool:
+    try:
+        return is_loopback(urlsplit(address).hostname or "")
+    except ValueError:
+        return True

@@ -1,0 +1,208 @@
+"""Stores which other files are, or may be, the same person's, so that their exclusions apply here (docs/adr/0079).
+
+``node.hospital.people.possible_matches`` learns of files that may be the same person's, and
+``node.hospital.people.links`` of those that are.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from threading import Lock
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from caretrace.protocol.codec import Bytes32, Value
+from caretrace.protocol.declaring import StateReader
+from node.hospital.people.patient_index import Cause, Query
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
+from node.ledger.contracts.people import LINKS
+from node.ledger.views.rendering import chain
+
+
+class ProvenLink(Value, frozen=True):
+    """A patient's link with its opened content: the other DID, its key, and that key's signature."""
+
+    patient: Bytes32
+    link: Bytes32
+    said: Annotated[bytes, msgspec.Meta(min_length=128, max_length=128)]
+
+    @property
+    def files(self) -> tuple[bytes, bytes]:
+        """Both DIDs."""
+        return self.patient, self.said[:32]
+
+    def is_active(self, state: StateReader) -> bool:
+        """Tell whether the patient has not ended it."""
+        return any(each.link == self.link for each in LINKS.get(state, self.patient))
+
+
+class OpenSearch(msgspec.Struct, frozen=True):
+    """An emergency's search that has found a file without a key, and the hospitals that must still compare it."""
+
+    query: Query
+    practitioner: bytes
+    members: frozenset[str]
+
+
+class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a hospital knows about the other files of a file's person.
+
+    Attributes:
+        namesakes: files that fitted the same search, or whose number has moved to this one.
+        separated: those of them that are another person's, with who has said so.
+        moved: records that came from one of them, each with its id there.
+        compared_by: the hospitals that have answered for a search.
+        told_of: the hospitals whose file without a key this patient's list names already.
+        former: the files whose number has moved to this one, each with a hospital that knows it as a namesake.
+        announced: those of them whose hospital has learned of the move.
+    """
+
+    links: tuple[ProvenLink, ...] = ()
+    namesakes: tuple[bytes, ...] = ()
+    separated: tuple[tuple[bytes, Cause], ...] = ()
+    moved: tuple[tuple[bytes, bytes], ...] = ()
+    search: OpenSearch | None = None
+    compared_by: frozenset[str] = frozenset()
+    told_of: frozenset[str] = frozenset()
+    former: frozenset[tuple[bytes, str]] = frozenset()
+    announced: frozenset[tuple[bytes, str]] = frozenset()
+
+    @property
+    def possible_files(self) -> list[bytes]:
+        """The files that may be the same person's."""
+        separated = {did for did, _ in self.separated}
+        return [did for did in self.namesakes if did not in separated]
+
+    @property
+    def unanswered(self) -> frozenset[str]:
+        """The hospitals that have never said whether they have a file that fits."""
+        return self.search.members - self.compared_by if self.search else frozenset()
+
+
+class PersonsFiles(NamedTuple):
+    """A person's other files: ``linked`` by the person, or ``possible``; and the hospitals that may know of more.
+
+    ``moved`` is as in ``FileRelations``.
+    """
+
+    linked: tuple[bytes, ...] = ()
+    possible: tuple[bytes, ...] = ()
+    unanswered: frozenset[str] = frozenset()
+    moved: tuple[tuple[bytes, bytes], ...] = ()
+
+
+_NONE = FileRelations()
+_CHANGING = Lock()
+
+
+class OtherFiles:
+    """The relations between files that one hospital knows. All methods block on the disk."""
+
+    def __init__(self, data_keys: DataKeys) -> None:
+        """Store them with the data keys, so that every backup has them."""
+        self._rows = data_keys.rows("otherfiles")
+
+    def relations(self, patient: bytes) -> FileRelations:
+        """Return what is stored about one file."""
+        row = self._rows.get(patient)
+        return msgspec.msgpack.decode(row, type=FileRelations) if row else _NONE
+
+    def all(self) -> Iterator[tuple[bytes, FileRelations]]:
+        """Yield every file about which something is stored."""
+        return ((did, msgspec.msgpack.decode(row, type=FileRelations)) for did, row in self._rows.items())
+
+    def change(self, patient: bytes, changed: Callable[[FileRelations], FileRelations]) -> None:
+        """Replace what is stored about a file by the result of a function."""
+        with _CHANGING:
+            before = self.relations(patient)
+            if (after := changed(before)) != before:
+                self._rows.put(patient, msgspec.msgpack.encode(after))
+
+    def add_link(self, link: ProvenLink) -> None:
+        """Store a link under both of its files."""
+
+        def added(known: FileRelations) -> FileRelations:
+            return msgspec.structs.replace(known, links=tuple(dict.fromkeys((*known.links, link))))
+
+        for did in link.files:
+            self.change(did, added)
+
+    def add_source(self, patient: bytes, source: bytes, moved: tuple[tuple[bytes, bytes], ...] = ()) -> None:
+        """Store that a file has got the number of another one that may be the same person's, or records of it."""
+
+        def added(known: FileRelations) -> FileRelations:
+            namesakes = tuple(dict.fromkeys((*known.namesakes, source)))
+            return msgspec.structs.replace(known, namesakes=namesakes, moved=(*known.moved, *moved))
+
+        self.change(patient, added)
+
+    def pass_on(self, state: StateReader, source: bytes, target: bytes) -> None:
+        """Give a file what searches have found for another one. They have fitted the name, which follows the number."""
+        old = self.relations(source)
+        others = [each for each in old.possible_files if each != target]
+        hospitals = old.told_of | {person.member for each in others if (person := PEOPLE.get(state, each))}
+
+        def added(known: FileRelations) -> FileRelations:
+            namesakes = tuple(dict.fromkeys((*known.namesakes, *others)))
+            former = known.former | old.former | {(source, each) for each in hospitals}
+            return msgspec.structs.replace(known, namesakes=namesakes, former=former, search=known.search or old.search)
+
+        self.change(target, added)
+
+    def note_move(self, old: bytes, new: bytes) -> None:
+        """Store that the person of a namesake's file now has another one."""
+        for did in [did for did, known in self.all() if old in known.possible_files and did != new]:
+            self.add_source(did, new)
+
+    def merge_namesakes(self, told: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Store pairs of a file and its namesake. Return the stored pairs that are not among them."""
+        given, stored = {*told}, {(did, other) for did, known in self.all() for other in known.namesakes}
+        for did, other in sorted(given - stored):
+            # A damaged row keeps its file closed, and must not cost the others their namesakes.
+            with suppress(RowDamagedError, DataKeyDamagedError):
+                self.add_source(did, other)
+        return sorted(stored - given)
+
+    def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
+        """Return a file and then all that active links join with it, directly or not; and these links."""
+        files, links = [patient], dict[ProvenLink, None]()
+        for did in files:
+            for link in (each for each in self.relations(did).links if each.is_active(state)):
+                links[link] = None
+                files += [each for each in link.files if each not in files]
+        return files, [*links]
+
+    def of(self, state: StateReader, patient: bytes) -> PersonsFiles:
+        """Return the other files whose exclusions apply to a file."""
+        own = self.relations(patient)
+        if own is _NONE:
+            return PersonsFiles()
+        linked, _ = self.linked(state, patient)
+        possible = {did for namesake in own.possible_files for did in self.linked(state, namesake)[0]}
+        return PersonsFiles(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered, own.moved)
+
+
+def has_exclusion(state: StateReader, patient: bytes) -> bool:
+    """Tell whether a patient has an exclusion that nobody has ended."""
+    person = PEOPLE.get(state, patient)
+    rules = chain(person.newest_consent if isinstance(person, Patient) else None, partial(CONSENTS.get, state), 1 << 40)
+    return any(rule.is_exclusion and rule.ended_ms is None for _, rule in rules)
+
+
+def adopt_relations(old: DataKeys, own: DataKeys) -> None:
+    """Add what a predecessor knew about the other files of its patients."""
+    files = OtherFiles(own)
+    for patient, theirs in OtherFiles(old).all():
+
+        def joined(known: FileRelations, theirs: FileRelations = theirs) -> FileRelations:
+            more = {
+                name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
+                for name in ("links", "namesakes", "separated", "moved")
+            }
+            sets = {name: getattr(known, name) | getattr(theirs, name) for name in ("told_of", "former")}
+            return msgspec.structs.replace(known, search=known.search or theirs.search, **more, **sets)
+
+        files.change(patient, joined)

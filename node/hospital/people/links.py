@@ -1,0 +1,174 @@
+"""Tells the members that hold records of a person's linked files about the links, once one file has an exclusion.
+
+Only the patient's hospital can open a link. Without an exclusion, no other member learns of it (docs/adr/0079).
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Annotated
+
+import msgspec
+from typing_extensions import override
+
+from caretrace.keys.encryption import open_link, signer_of_link
+from caretrace.protocol.codec import Form, Uint, Value
+from caretrace.protocol.consent import ExclusionSet
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.people import IdentityLinked
+from caretrace.protocol.signatures import SignatureError
+from node.hospital.member.context import MemberContext
+from node.hospital.member.patient_worker import PatientFollower
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, unfinished_of
+from node.hospital.people.linked_charts import OtherFiles, ProvenLink, has_exclusion
+from node.hospital.vault.data_keys import DataKeys
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for, former_hospitals
+from node.ledger.contracts.people import LINKS
+from node.ledger.contracts.record_state import load_holders, serving_members
+from node.ledger.contracts.signers import acting_names, load_signing_keys
+from node.ledger.views.people import all_patients
+from node.ledger.views.rendering import chain
+
+log = logging.getLogger("caretrace.custody")
+
+LINKS_TOLD_MAX = 256
+_ALL = 1 << 40
+_SCANNED = b"the links of earlier releases are opened"
+
+
+class LinkNotice(Value, frozen=True):
+    """Links between one person's files, which are on the ledger at ``height``."""
+
+    links: Annotated[tuple[ProvenLink, ...], msgspec.Meta(max_length=LINKS_TOLD_MAX)]
+    height: Uint
+
+
+LINKS_SERVICE: PeerService[LinkNotice, bool] = PeerService(
+    "custody.links", Form(LinkNotice, LINKS_TOLD_MAX * 256), Form(bool, 8), 10.0, lambda _: False
+)
+"""The answer says whether the links are stored."""
+
+
+class LinkNotices(PatientFollower):
+    """Opens the links of this hospital's patients, passes them on, and stores those of other hospitals."""
+
+    name = "link_notices"
+    stored_as = b"patients with untold links"
+
+    def __init__(self, context: MemberContext, data_keys: DataKeys, files: OtherFiles) -> None:
+        """Store links in ``files``."""
+        super().__init__(context, data_keys)
+        self._files = files
+        self._linked: set[bytes] | None = None
+        self._told = set[tuple[str, ProvenLink]]()
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the files with a new link, and the linked ones with a new exclusion or a new holder."""
+        yield from (event.patient for _, event in block.events("identity.link") if isinstance(event, IdentityLinked))
+        # The link of a file may be in a block whose work is not done yet. That work sees this block too.
+        if linked := self._linked:
+            rules = (event for _, event in block.events("consent.exclude") if isinstance(event, ExclusionSet))
+            for event in (*rules, *(event for _, event in block.events("record."))):
+                if (patient := getattr(event, "patient", b"")) in linked:
+                    yield patient
+
+    @override
+    async def keys_due(self) -> set[bytes]:
+        """Return the unfinished files. After a start, add all with links, also those that earlier releases saw."""
+        if self._linked is None:
+            stored = await in_thread(lambda: {did for did, each in self._files.all() if each.links}, reads_only=True)
+            self._linked = stored
+            self.want(*stored)
+        is_scanned = await in_thread(self._data_keys.find_known, _SCANNED, reads_only=True)
+        if not is_scanned:
+            self.want(*await in_thread(self._with_links, reads_only=True))
+        due = await super().keys_due()
+        if not is_scanned:
+            await in_thread(self._data_keys.keep_known, _SCANNED, b"\x01")
+        return due
+
+    def _with_links(self) -> list[bytes]:
+        return [did for did, _ in all_patients(self._context.ledger) if LINKS.get(self._context.state, did)]
+
+    def on_connected(self, member: str) -> None:
+        """Tell a member again when it is back: it may have been restored from an older backup."""
+        self._told = {each for each in self._told if each[0] != member}
+        self.want(*self.pending, *(self._linked or ()))
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
+        """Pass on the links of these files. Return those of which a holder has not got them."""
+        silent = set[str]()
+        return [patient for patient in patients if not await self._pass_on(patient, silent)]
+
+    async def _pass_on(self, patient: bytes, silent: set[str]) -> bool:
+        context = self._context
+        files, links = await in_thread(self._opened, patient)
+        self._linked = (self._linked or set()) | ({*files} if links else set())
+        own = tuple(each for each in links if _keeps_links(context.state, context.member, each.patient))
+        members = await in_thread(_holders_to_tell, context.state, files, reads_only=True) if own else set()
+
+        async def tell(member: str) -> bool:
+            notice = LinkNotice(own[:LINKS_TOLD_MAX], context.ledger.head.height)
+            if member in silent or not await LINKS_SERVICE.ask(context.peers, member, notice):
+                return False
+            self._told.update((member, link) for link in own)
+            return True
+
+        untold = (each for each in members - {context.member} if any((each, link) not in self._told for link in own))
+        left = await unfinished_of(untold, tell)
+        silent.update(left)
+        return not left
+
+    def _opened(self, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
+        """Store a file's links that are sealed to this member. Return what ``OtherFiles.linked`` then does."""
+        custodian = self._context.custodian
+        for entry in LINKS.get(self._context.state, patient):
+            said = open_link(custodian.encryption_secrets, entry.sealed, custodian.chain_id, patient)
+            if said and self._is_signed(link := ProvenLink(patient, entry.link, said)):
+                self._files.add_link(link)
+        return self._files.linked(self._context.state, patient)
+
+    @LINKS_SERVICE.handler
+    async def on_notice(self, peer: str, notice: LinkNotice) -> bool:
+        """Store the links that a patient's hospital has opened."""
+        if not await self._context.catch_up(notice.height):
+            return False
+        for link in notice.links:
+            state = self._context.state
+            if _keeps_links(state, peer, link.patient) and link.is_active(state) and self._is_signed(link):
+                await in_thread(self._files.add_link, link)
+                # One of these files may have further links that only this member can open.
+                self.want(*link.files)
+        return True
+
+    def _is_signed(self, link: ProvenLink) -> bool:
+        """Attack: a hospital links a stranger's file with one that excludes everybody."""
+        try:
+            other, key = signer_of_link(link.said, self._context.custodian.chain_id, link.patient)
+        except SignatureError:
+            log.warning("a link of patient %s has a false signature", link.patient.hex())
+            return False
+        return key in load_signing_keys(self._context.state, other)
+
+
+def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
+    """Tell whether a patient's links may be sealed to a member: it is, or was, their hospital."""
+    person = PEOPLE.get(state, patient)
+    hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
+    return any(acts_for(member, each, state) for each in hospitals)
+
+
+def _holders_to_tell(state: StateReader, files: Sequence[bytes]) -> set[str]:
+    """Return the members that hold records of one file, or may soon, while another file has an exclusion."""
+    people = {did: person for did in files if isinstance(person := PEOPLE.get(state, did), Patient)}
+    excluding, members = {did for did in people if has_exclusion(state, did)}, set[str]()
+    for did, person in people.items():
+        if excluding - {did}:
+            members.update(acting_names((person.member, *CUSTODIANS.get(state, did)), state))
+            for record, entry in chain(person.newest_record, partial(RECORDS.get, state), _ALL):
+                members.update(serving_members(state, load_holders(state, record, entry)))
+    return members

@@ -1,0 +1,387 @@
+"""Forgets patients, so that no restoration and no merger brings them back (docs/spec/forgetting.md).
+
+A forget first leaves a tombstone, which the other members and the folder of backups keep. A row of the custody store
+says that it was carried out. A backup from before lacks this row, so the tombstone is carried out again. Elsewhere it
+is not: a patient who has returned since keeps their new name.
+
+Objections to a file without a key and the EHR's protections are tombstones too, and so are their ends. They need no
+such row: the later wins. Nor does the note that another file may be the same person's, which only adds a restriction.
+A moved number leaves a tombstone so that no restoration gives it back to the wrong file.
+"""
+
+import hmac
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Literal, NamedTuple
+
+import msgspec
+import trio
+from msgspec.structs import replace
+from nacl.exceptions import CryptoError
+from nacl.secret import Aead
+from typing_extensions import override
+
+from caretrace.keys.did import encode_did, parse_did
+from node.formats.fhir.patient_matching import Demographics, distance
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower
+from node.hospital.people.linked_charts import OtherFiles
+from node.hospital.people.patient_index import (
+    Cause,
+    MovedNumber,
+    PatientNames,
+    PatientNumbers,
+    SearchNote,
+    SearchNotes,
+    plain_number,
+)
+from node.hospital.people.protections import Mark, Protections
+from node.hospital.people.tombstone_exchange import TombstoneExchange
+from node.hospital.people.unclaimed import Objection, Objections
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.tombstones import TombstoneFile, id_of
+
+NOTES_WAIT_S = 3.0
+"""How long a request works on the notes of searches. The rest is done in the background."""
+_NUMBERS_MAX = 5
+_PADDED_BYTES = 256
+_PURPOSE = b"CARETRACE/tombstone/1"
+_REPLAY = "replay"
+
+Subject = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
+"""``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
+_OF_OBJECTIONS, _OF_PROTECTIONS = ("objection", "withdrawal"), ("protection", "release")
+
+log = logging.getLogger("caretrace.custody")
+
+
+class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """What was forgotten of whom, and when. ``did`` is empty without a key.
+
+    ``by`` says who has noted an objection, or which label or field has protected the patient. A ``namesake`` has the
+    other file's DID in place of a number. ``origin`` is as in ``Objection``, or the file that a ``move`` has left.
+    """
+
+    subject: Subject
+    time_ms: int
+    did: bytes
+    numbers: tuple[str, ...]
+    by: str = ""
+    origin: str = ""
+
+    @property
+    def ids(self) -> set[str]:
+        """The DID and the numbers, as the log and the notes of searches write them."""
+        return {*self.numbers, *([encode_did(self.did)] if self.did else ())}
+
+
+class _Progress(msgspec.Struct, frozen=True):
+    """How far a tombstone was carried out. Until the end, ``people`` has the names to look for in the notes.
+
+    ``is_marked``: the numbers are marked, so that the EHR does not bring the name back. Release 0.6.0 did not do that.
+    """
+
+    step: Literal["begun", "removed", "done"]
+    people: tuple[Demographics, ...] = ()
+    is_marked: bool = False
+
+
+class PatientData(NamedTuple):
+    """Where one home has data about patients. Both functions say what they have found."""
+
+    data_keys: DataKeys
+    numbers: PatientNumbers
+    names: PatientNames
+    notes: SearchNotes
+    forget_mail: Callable[[bytes], Awaitable[bool]]
+    forget_in_log: Callable[[Collection[str]], int]
+
+
+class ForgetResult(NamedTuple):
+    """The result of a forget.
+
+    Attributes:
+        found: the number of e-mail addresses, or of ids in the access log, that were removed.
+        kept_by: the other members that have the tombstone.
+        are_notes_done: False if the node is still working on the notes of searches.
+    """
+
+    found: int
+    kept_by: list[str]
+    are_notes_done: bool
+
+
+class _Eraser:
+    """Carries out the tombstones of one member in one home. Each step can be repeated."""
+
+    def __init__(self, data: PatientData, encryption_secrets: Sequence[bytes]) -> None:
+        self._data = data
+        self._secrets = encryption_secrets
+        self._progress = data.data_keys.rows("forgot")
+        self._objections, self._protections = Objections(data.data_keys), Protections(data.data_keys)
+        self.newest_objection_ms = 0
+        """The time of the last objection or withdrawal that ``merge`` has seen."""
+
+    def _ciphers(self) -> list[Aead]:
+        # An older backup may lack the key of the names, or the current encryption key.
+        secrets = (self._data.data_keys.derived_key(_PURPOSE), *self._secrets)
+        return [Aead(hmac.digest(each, _PURPOSE, "sha256")) for each in secrets]
+
+    def encrypt(self, tombstone: Tombstone) -> bytes:
+        content = msgspec.json.encode(tombstone)
+        content += b" " * (-len(content) % _PADDED_BYTES)
+        return b"".join(each.encrypt(content) for each in self._ciphers()[:2])
+
+    def open(self, encrypted: bytes) -> Tombstone | None:
+        """Return a tombstone; None unless this member has made it."""
+        (first, *others), half = self._ciphers(), len(encrypted) // 2
+        for cipher, part in ((first, encrypted[:half]), *((each, encrypted[half:]) for each in others)):
+            with suppress(CryptoError):
+                return msgspec.json.decode(cipher.decrypt(part), type=Tombstone)
+        return None
+
+    def unfinished(self, encrypted: Iterable[bytes]) -> dict[bytes, Tombstone]:
+        """Return, by id, those tombstones that open and are not done here."""
+        due = (each for each in encrypted if (progress := self._load(id_of(each))) is None or not progress.is_marked)
+        opened = {id_of(each): self.open(each) for each in due}
+        if count := [*opened.values()].count(None):
+            log.warning("%d tombstones do not open with the keys of this home, and are not carried out", count)
+        return {
+            name: tombstone for name, tombstone in opened.items() if tombstone and tombstone.subject in ("names", "log")
+        }
+
+    def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
+        """Make numbers, objections, protections and namesakes agree with the tombstones. Return the missing ones."""
+        opened = [*filter(None, map(self.open, encrypted))]
+        merges = (self._merge_objections, self._merge_protections, self._merge_namesakes, self._merge_moves)
+        return [missing for merge in merges for missing in merge(opened)]
+
+    def _merge_moves(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+        lacking = self._data.numbers.merge_moves(
+            MovedNumber(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
+            for each in tombstones
+            if each.subject == "move"
+        )
+        return [
+            Tombstone("move", each.time_ms, each.target, (each.number,), each.by, encode_did(each.source))
+            for each in lacking
+        ]
+
+    def _merge_namesakes(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+        told = ((each.did, parse_did(each.numbers[0])) for each in tombstones if each.subject == "namesake")
+        lacking = OtherFiles(self._data.data_keys).merge_namesakes(told)
+        return [Tombstone("namesake", 0, did, (encode_did(other),)) for did, other in lacking]
+
+    def _merge_protections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+        lacking = self._protections.merge(
+            Mark(each.numbers[0], each.by, each.time_ms, each.subject == "protection")
+            for each in tombstones
+            if each.subject in _OF_PROTECTIONS
+        )
+        return [
+            Tombstone("protection" if each.is_set else "release", each.time_ms, b"", (each.number,), each.reason)
+            for each in lacking
+        ]
+
+    def _merge_objections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+        found = {subject: list[Objection]() for subject in _OF_OBJECTIONS}
+        for each in tombstones:
+            if each.subject in found:
+                cause = Cause(each.time_ms, each.by, "")
+                found[each.subject] += [Objection(number, cause, each.origin) for number in each.numbers]
+                self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
+        lacking = self._objections.merge(found["objection"], found["withdrawal"])
+        self.newest_objection_ms = max([self.newest_objection_ms, *(each.cause.time_ms for each in lacking)])
+        return [
+            Tombstone("objection", each.cause.time_ms, b"", (each.number,), each.cause.by, each.origin)
+            for each in lacking
+        ]
+
+    async def remove(self, name: bytes, tombstone: Tombstone) -> int:
+        """Remove everything but the notes of searches. Return how many addresses or ids there were."""
+        data, found = self._data, 0
+        numbers = await in_thread(data.names.numbers_to_forget, tombstone.did, tombstone.numbers)
+        if tombstone.subject == "names":
+            await in_thread(self._protections.note_forgotten, numbers)
+        if (progress := await in_thread(self._load, name)) is None:
+            people = await in_thread(data.names.stored, numbers) if tombstone.subject == "names" else []
+            await in_thread(self._keep, name, progress := _Progress("begun", tuple(people)))
+        if progress.step == "begun":
+            if tombstone.subject == "log":
+                found = await in_thread(data.forget_in_log, tombstone.ids)
+            else:
+                found = await data.forget_mail(tombstone.did) if tombstone.did else 0
+                await in_thread(data.names.forget, numbers)
+            await in_thread(self._keep, name, replace(progress, step="removed"))
+        return found
+
+    async def clear_notes(self, tombstones: dict[bytes, Tombstone]) -> None:
+        """Remove the patients from the notes of searches, in one pass, and finish their tombstones."""
+        if not tombstones:
+            return
+        progress = await in_thread(lambda: [self._load(name) for name in tombstones])
+        wishes = [(each, step.people if step else ()) for each, step in zip(tombstones.values(), progress, strict=True)]
+        for path in await in_thread(self._data.notes.files):
+            await in_thread(self._data.notes.rewrite, path, partial(_without, wishes))
+        await in_thread(self._finish, tombstones)
+
+    def _finish(self, names: Iterable[bytes]) -> None:
+        with self._progress.store.together():
+            for name in names:
+                self._progress.erase(name)
+                self._keep(name, _Progress("done", is_marked=True))
+
+    def _load(self, name: bytes) -> _Progress | None:
+        content = self._progress.get(name)
+        return None if content is None else msgspec.msgpack.decode(content, type=_Progress)
+
+    def _keep(self, name: bytes, progress: _Progress) -> None:
+        self._progress.put(name, msgspec.msgpack.encode(progress))
+
+
+def _without(wishes: Sequence[tuple[Tombstone, Sequence[Demographics]]], note: SearchNote) -> SearchNote:
+    """Return a note without what is forgotten. It still says who has searched, and when."""
+    for tombstone, people in wishes:
+        if note.time_ms > tombstone.time_ms:
+            continue
+        ids = tombstone.ids
+        is_typed = bool(note.number) and plain_number(note.number) in map(plain_number, tombstone.numbers)
+        # A search with a wrong birth date has found nobody, and still has the name.
+        is_named = bool(note.name) and any(distance(note.name, each) is not None for each in people)
+        if ids & {note.patient, *note.found} or ((is_typed or is_named) and not note.found):
+            note = replace(note, name="", birth_date="", forgotten=True)
+            if tombstone.subject == "log":
+                note = replace(note, number="", patient="", found=tuple(each for each in note.found if each not in ids))
+    return note
+
+
+class Forgetting(Follower[str]):
+    """Forgets this member's patients, and carries out the tombstones that its home has missed.
+
+    Attributes:
+        exchange: the follower that talks to the other members.
+        replayed: set once this run has asked each member, and has tried to carry out what they keep.
+    """
+
+    name = "forgetting"
+    # Mergers of numbers and of hospitals add objections that have no tombstone yet.
+    rescan_s = 24 * 3600.0
+
+    def __init__(self, context: MemberContext, file: TombstoneFile, data: PatientData, *, is_restored: bool) -> None:
+        """If the home ``is_restored`` from a backup, no name is served until the other members were asked."""
+        super().__init__(context)
+        self._file = file
+        self._names = data.names
+        # Attack: somebody has a replaced encryption key, and makes tombstones with it.
+        self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
+        self._removing = trio.Lock()
+        self.replayed = trio.Event()
+        data.names.are_withheld = is_restored
+        data.numbers.on_move = self.replay_soon
+        self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self.replay_soon)
+
+    async def forget(self, subject: Subject, did: bytes, numbers: Sequence[str]) -> ForgetResult:
+        """Forget something of a patient.
+
+        Raises:
+            VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
+        """
+        now_ms, starts = self._context.wall_ms(), range(0, len(numbers) or 1, _NUMBERS_MAX)
+        made = [Tombstone(subject, now_ms, did, tuple(numbers[at : at + _NUMBERS_MAX])) for at in starts]
+        encrypted = await in_thread(lambda: [*map(self._eraser.encrypt, made)])
+        tombstones, are_notes_done = dict(zip(map(id_of, encrypted), made, strict=True)), False
+        try:
+            async with self._removing:
+                await in_thread(self._file.add, self._context.member, encrypted)
+                found = sum([await self._eraser.remove(*each) for each in tombstones.items()])
+            kept_by = await self.exchange.announce(encrypted)
+            with trio.move_on_after(NOTES_WAIT_S):
+                await self._eraser.clear_notes(tombstones)
+                are_notes_done = True
+        finally:
+            if not are_notes_done:
+                self.replay_soon()
+        return ForgetResult(found, kept_by, are_notes_done)
+
+    async def note_objection(
+        self, numbers: Sequence[str], by: str, *, is_withdrawn: bool, origin: str = ""
+    ) -> list[str]:
+        """Store an objection of the patient with these numbers, or its end. Return the other members that keep it.
+
+        Raises:
+            VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
+        """
+        subject: Subject = "withdrawal" if is_withdrawn else "objection"
+        try:
+            async with self._removing:
+                made = await in_thread(self._merge)
+                # The later one wins, also if the clock was set back.
+                time_ms = max(self._context.wall_ms(), self._eraser.newest_objection_ms + 1)
+                made += await in_thread(
+                    self._store, [Tombstone(subject, time_ms, b"", (each,), by, origin) for each in numbers]
+                )
+                made += await in_thread(self._merge)
+        except VaultError:
+            self.replay_soon()
+            raise
+        return await self.exchange.announce(made)
+
+    def _merge(self) -> list[bytes]:
+        """Carry out the tombstones that need no row. Return the tombstones that were missing."""
+        return self._store(self._eraser.merge(self._file.of(self._context.member)))
+
+    def _store(self, tombstones: Iterable[Tombstone]) -> list[bytes]:
+        encrypted = [*map(self._eraser.encrypt, tombstones)]
+        self._file.add(self._context.member, encrypted)
+        return encrypted
+
+    async def replay_in(self, predecessor: str, data: PatientData) -> None:
+        """Carry out a predecessor's tombstones in its backup, before that is taken in."""
+        eraser = _Eraser(data, self._context.custodian.encryption_secrets)
+        encrypted = await self.exchange.fetch(predecessor)
+        await in_thread(eraser.merge, encrypted)
+        tombstones = await in_thread(eraser.unfinished, encrypted)
+        for each in tombstones.items():
+            await eraser.remove(*each)
+        await eraser.clear_notes(tombstones)
+
+    def replay_soon(self) -> None:
+        """Have the tombstones compared with the store."""
+        self.want(_REPLAY)
+
+    @override
+    async def keys_due(self) -> Iterable[str]:
+        """Return the one key: the custody store says which tombstones are done."""
+        return (_REPLAY,)
+
+    @override
+    async def work(self, keys: Sequence[str]) -> Iterable[str]:
+        """Carry out all tombstones that are not done."""
+        has_asked_all, failures = self.exchange.has_asked_all, dict[Subject, VaultError]()
+        try:
+            async with self._removing:
+                made = await in_thread(self._merge)
+                encrypted = await in_thread(self._file.of, self._context.member)
+                tombstones = await in_thread(self._eraser.unfinished, encrypted)
+                for name, tombstone in [*tombstones.items()]:
+                    try:
+                        await self._eraser.remove(name, tombstone)
+                    except VaultError as error:
+                        failures[tombstones.pop(name).subject] = error
+            # A damaged access log must not keep the names from clinicians.
+            if has_asked_all and "names" not in failures:
+                self._names.are_withheld = False
+            await self._eraser.clear_notes(tombstones)
+            if made:
+                await self.exchange.announce(made)
+        except VaultError as error:
+            failures["names"] = error
+        if has_asked_all:
+            self.replayed.set()
+        for failure in failures.values():
+            log.error("the node cannot finish forgetting a patient, and retries: %s", failure)
+        return keys if failures else ()

@@ -1,0 +1,253 @@
+"""Asks the other hospitals whether a file without a key, which an emergency has found, may be one of their patients'.
+
+Only the name and the birth date that the clinician has typed travel. The search has sent them to these hospitals too.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import Annotated
+
+import msgspec
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.operations.patient_names import NameText
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower, unfinished_of
+from node.hospital.people.linked_charts import FileRelations, OpenSearch, OtherFiles
+from node.hospital.people.patient_index import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, is_clinician
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import PEOPLE, Patient, acts_for
+from node.ledger.contracts.signers import acting_name, is_unclaimed
+from node.ledger.network.peers import NO_SUCH_SERVICE
+
+log = logging.getLogger("caretrace.custody")
+
+
+class NamesakeRequest(Value, frozen=True):
+    """Repeats a practitioner's search, which has found ``file``, one without a key at the asking hospital."""
+
+    practitioner: Bytes32
+    file: Bytes32
+    height: Uint
+    name: NameText
+    birth_date: NameText
+
+
+class NamesakeAnswer(Value, frozen=True):
+    """The files that fit. One without a key may be claimed later, and get exclusions. ``height`` has them."""
+
+    files: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+    height: Uint
+
+
+NAMESAKES_SERVICE: PeerService[NamesakeRequest, NamesakeAnswer | None] = PeerService(
+    "custody.namesakes",
+    Form(NamesakeRequest, 4096),
+    Form(NamesakeAnswer | None, 1024),
+    3 * REQUEST_TIMEOUT_S,
+    lambda _: None,
+)
+
+
+class MoveNotice(Value, frozen=True):
+    """The number of the file ``old`` has moved to the file ``new``. ``height`` has both."""
+
+    old: Bytes32
+    new: Bytes32
+    height: Uint
+
+
+MOVES_SERVICE: PeerService[MoveNotice, bool] = PeerService(
+    "custody.namesake-moved", Form(MoveNotice, 128), Form(bool, 8), 3 * REQUEST_TIMEOUT_S, lambda _: False
+)
+
+
+class Namesakes(Follower[bytes]):
+    """Compares the files without a key that emergencies have found, and answers other hospitals about theirs.
+
+    Attributes:
+        send_notice: tells a patient with a key of a member's file that may be theirs. A repetition adds nothing.
+        on_found: called after a hospital has named a file that fits.
+    """
+
+    name = "namesakes"
+
+    def __init__(
+        self, context: MemberContext, files: OtherFiles, search: PatientSearch, tell: Callable[[bytes, str], None]
+    ) -> None:
+        """``tell`` writes into a patient's list that a member has a file that may be theirs. It blocks."""
+        super().__init__(context)
+        self._files = files
+        self._search = search
+        self._tell = tell
+        self.send_notice: Callable[[bytes, str], Awaitable[None]] | None = None
+        self.on_found: Callable[[], None] = lambda: None
+        search.on_emergency, search.on_move = self.on_emergency, self._on_move
+
+    def _on_move(self, patient: bytes) -> None:
+        self.want(patient)
+        self.on_found()
+
+    async def on_emergency(self, query: Query, practitioner: bytes, found: Sequence[Match]) -> None:
+        """Store that the files without a key among these must be compared, before the clinician learns of them."""
+        keyless = {each.did for each in found if each.did and is_unclaimed(self._context.state, each.did)}
+        if not (keyless and query.name and query.birth_date):
+            return
+        typed, members = Query("", query.name, query.birth_date), {self._context.member, *self._search.hospitals()}
+        search = OpenSearch(typed, practitioner, frozenset(members))
+
+        def note() -> list[bytes]:
+            # A clinician's own hospital also shows patients who fit only by their family name.
+            fitting = [each.did for each in self._search.fitting(typed) if each.did and each.did in keyless]
+            for did in fitting:
+                self._files.change(did, partial(replace, search=search))
+            return fitting
+
+        self.want(*await in_thread(note))
+
+    @override
+    async def keys_due(self) -> list[bytes]:
+        """Return the files that a hospital has not compared yet, or of whose move it must learn."""
+        return await in_thread(
+            lambda: [did for did, each in self._files.all() if each.search or each.former - each.announced],
+            reads_only=True,
+        )
+
+    def on_connected(self, _member: str) -> None:
+        """Ask a hospital at once when it is back."""
+        self.want(*self.pending)
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Ask the hospitals about these files. Return those for which one has not answered."""
+        silent = set[str]()
+        return [
+            each for each in reversed(keys) if not all([await self._compare(each, silent), await self._announce(each)])
+        ]
+
+    async def _announce(self, patient: bytes) -> bool:
+        """Tell of a file in place of one that hospitals know as a namesake. Return whether all have stored that."""
+        context, known = self._context, await in_thread(self._files.relations, patient, reads_only=True)
+
+        async def tell(former: tuple[bytes, str]) -> bool:
+            member, notice = (
+                acting_name(former[1], context.state),
+                MoveNotice(former[0], patient, context.ledger.head.height),
+            )
+            if member == context.member:
+                return await self._note_move(notice)
+            return not member or bool(await MOVES_SERVICE.ask(context.peers, member, notice))
+
+        left = await unfinished_of(known.former - known.announced, tell)
+        await in_thread(self._files.change, patient, partial(replace, announced=known.former - {*left}))
+        return not left
+
+    @MOVES_SERVICE.handler
+    async def on_moved(self, peer: str, notice: MoveNotice) -> bool:
+        """Let a new file's exclusions apply like the old one's. Any hospital could name it in a search's answer too."""
+        if peer not in self._search.hospitals() or not await self._context.catch_up(notice.height):
+            return False
+        return isinstance(PEOPLE.get(self._context.state, notice.new), Patient) and await self._note_move(notice)
+
+    async def _note_move(self, notice: MoveNotice) -> bool:
+        try:
+            await in_thread(self._files.note_move, notice.old, notice.new)
+        except VaultError as error:
+            log.error("the new file of a namesake cannot be stored: %s", error)
+            return False
+        self.on_found()
+        return True
+
+    async def _compare(self, patient: bytes, silent: set[str]) -> bool:
+        """Ask about one file, except the hospitals that were ``silent`` in this round. Return whether all answered."""
+        search = (await in_thread(self._files.relations, patient, reads_only=True)).search
+        if search is None:
+            return True
+        known = await in_thread(self._search.names.by_did, patient, reads_only=True)
+        # The name of a patient who was forgotten must not stay here, or travel.
+        members = {self._context.member, *self._search.hospitals()} if known and known.person.name else set()
+        height = self._context.ledger.head.height
+        request = NamesakeRequest(search.practitioner, patient, height, search.query.name, search.query.birth_date)
+
+        async def ask(member: str) -> bool:
+            files = None if member in silent else await self._ask(member, request)
+            if files is not None:
+                await in_thread(self._files.change, patient, partial(_with_answer, member, {*files} - {patient}))
+            if files:
+                self.on_found()
+            return files is not None
+
+        left = frozenset(await unfinished_of(search.members & members, ask))
+        silent |= left
+
+        def settled(now: FileRelations) -> FileRelations:
+            return replace(now, search=replace(search, members=left) if left else None) if now.search == search else now
+
+        await in_thread(self._files.change, patient, settled)
+        return not left
+
+    async def _ask(self, member: str, request: NamesakeRequest) -> Sequence[bytes] | None:
+        """Return the files that fit at a hospital; None if it does not say."""
+        context = self._context
+        try:
+            if member == context.member:
+                answer = await self._answer(member, request)
+            else:
+                answer = await NAMESAKES_SERVICE.request(context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            log.debug("%s has not compared a file without a key: %s", member, error)
+            # Release 0.6.0 cannot compare. It must not keep all sensitive records of such files closed.
+            return () if str(error) == NO_SUCH_SERVICE else None
+        if answer is None or not await context.catch_up(answer.height):
+            return None
+        return [did for did in answer.files if isinstance(PEOPLE.get(context.state, did), Patient)]
+
+    @NAMESAKES_SERVICE.handler
+    async def on_request(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
+        """Answer another hospital. Answer None if this node cannot tell now."""
+        if not all(PEOPLE.get(self._context.state, each) for each in (request.practitioner, request.file)):
+            await self._context.catch_up(request.height)
+        is_fit = is_clinician(PEOPLE.get(self._context.state, request.practitioner))
+        return await self._answer(peer, request) if is_fit and peer in self._search.hospitals() else None
+
+    async def _answer(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
+        query = Query("", request.name, request.birth_date)
+        try:
+            fitting = await in_thread(self._search.fitting, query, reads_only=True)
+            found = [each for each in fitting if each.did and each.did != request.file]
+            if found and peer != self._context.member:
+                # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
+                await self._search.note_for(peer, request.practitioner, query, found)
+            await in_thread(self._note_namesake, [each.did for each in found if each.did], peer, request.file)
+            for did in (each.did for each in found if each.did and not is_unclaimed(self._context.state, each.did)):
+                if self.send_notice:
+                    await self.send_notice(did, peer)
+        except VaultError as error:
+            log.error("a question of %s about a file without a key cannot be answered: %s", peer, error)
+            return None
+        if found:
+            self.on_found()
+        return NamesakeAnswer(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
+
+    def _note_namesake(self, patients: Iterable[bytes], member: str, file: bytes) -> None:
+        """Tell patients with a key of a member's file. Store it for the others: it may be newer than their search."""
+        state = self._context.state
+        person = PEOPLE.get(state, file)
+        for did in patients:
+            if is_unclaimed(state, did):
+                if isinstance(person, Patient) and acts_for(member, person.member, state):
+                    self._files.add_source(did, file)
+            elif member not in self._files.relations(did).told_of:
+                self._tell(did, member)
+                self._files.change(did, lambda known: replace(known, told_of=known.told_of | {member}))
+
+
+def _with_answer(member: str, files: set[bytes], known: FileRelations) -> FileRelations:
+    namesakes = tuple(dict.fromkeys((*known.namesakes, *sorted(files))))
+    return replace(known, namesakes=namesakes, compared_by=known.compared_by | {member})

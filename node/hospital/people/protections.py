@@ -1,0 +1,173 @@
+"""Stores which patients the EHR protects, and which were forgotten, so that no search or export registers them.
+
+Both are marks on the hospital's numbers, because such a patient may have neither a file nor a name here.
+``node.hospital.people.patient_erasure`` has the other members keep the marks, so that they outlast the disk.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from threading import Lock
+from typing import Any, NamedTuple
+
+import msgspec
+
+from node.config import ProtectionPolicy
+from node.formats.fhir.patient_matching import security_labels
+from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_index import DESK_SYSTEM, plain_number
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+
+PROTECTED, FORGOTTEN = "patient.protected", "patient.forgotten"
+LABELS = frozenset({"R", "V", "VIP", "CEL", "EMP"})
+"""HL7's security labels of a Patient: restricted, very restricted, VIP, celebrity and employee."""
+_ORDINARY_LABELS = frozenset({"N", "M", "L", "U"})
+_LABELLED, _DELIVERED, _FORGOTTEN = "label", "delivery", "forgotten"
+_MOVED_OBJECTION = "moved objection"
+_NO_PROTECTIONS = {_FORGOTTEN, _MOVED_OBJECTION}
+_FROM = " from "
+
+
+class Mark(NamedTuple):
+    """The last change of one reason to protect a number. Each reason has its own source, which alone can end it."""
+
+    number: str
+    reason: str
+    time_ms: int
+    is_set: bool
+
+
+def marks_of_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
+    """Return what a person's current Patient resources in the EHR say."""
+    return {_LABELLED: not LABELS.isdisjoint(security_labels(patients))}
+
+
+def marks_of_delivery(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
+    """Return what delivered Patient resources say. Most senders know no labels, so their absence ends nothing."""
+    codes = security_labels(patients)
+    return {_DELIVERED: bool(codes & LABELS)} if codes & (LABELS | _ORDINARY_LABELS) else {}
+
+
+class Protections:
+    """The marks at one hospital. The methods that are not async block on the disk.
+
+    Attributes:
+        policy: the setting ``source.protected_patients``.
+        on_change: called after ``learn`` has changed a mark.
+    """
+
+    _changing = Lock()
+
+    def __init__(
+        self, data_keys: DataKeys, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
+    ) -> None:
+        """Store them with the data keys, so that every backup has them."""
+        self._digest, self._rows, self._wall_ms = data_keys.digest, data_keys.rows("protected"), wall_ms
+        self.policy = policy
+        self.on_change: Callable[[], None] = lambda: None
+
+    def policy_for(self, numbers: Iterable[str]) -> ProtectionPolicy:
+        """Return what the hospital has decided for the patient with some numbers; ``open`` if nothing protects them."""
+        return self.policy if self.policy != "open" and self._reasons(numbers) - _NO_PROTECTIONS else "open"
+
+    def was_forgotten(self, numbers: Iterable[str]) -> bool:
+        """Tell whether a patient was ever forgotten. They may have returned since."""
+        return _FORGOTTEN in self._reasons(numbers)
+
+    def note_forgotten(self, numbers: Iterable[str]) -> None:
+        """Store that a patient was forgotten."""
+        self.note(numbers, {_FORGOTTEN: True})
+
+    def has_moved_objection(self, numbers: Iterable[str]) -> bool:
+        """Tell whether one of some numbers has left a file to which its patient had objected."""
+        return _MOVED_OBJECTION in self._reasons(numbers)
+
+    async def note_moved_objection(self, number: str) -> None:
+        """Store that a number leaves a file to which its patient has objected."""
+        await self.learn([number], {_MOVED_OBJECTION: True})
+
+    async def pass_on(self, old: str, new: str, origin: str) -> None:
+        """Give a number the protections of another one. Those with an ``origin`` can be taken back."""
+        reasons = await in_thread(self._reasons, [old]) - (_NO_PROTECTIONS if origin else {_FORGOTTEN})
+        await self.learn(
+            [new], {each.partition(_FROM)[0] + _FROM + origin if origin else each: True for each in reasons}
+        )
+
+    async def take_back(self, number: str, origin: str) -> None:
+        """End the protections that a number has got from an origin."""
+        reasons = await in_thread(self._reasons, [number])
+        await self.learn([number], {each: False for each in reasons if each.endswith(_FROM + origin)})
+
+    async def learn(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> None:
+        """Set or end marks, and have the other members told."""
+        has_changed = await in_thread(self.note, numbers, marks) if marks else False
+        if has_changed:
+            self.on_change()
+
+    def note(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> bool:
+        """Set or end marks, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""
+        added, ended = ({mark for mark, is_set in marks.items() if is_set == wanted} for wanted in (True, False))
+        changes = list[Mark]()
+        with self._changing:
+            for number in filter(_has_system, numbers):
+                known = {(each.number, each.reason): each.is_set for each in self._of(number)}
+                wanted = {key: False for key in known if any(f"{key[1]} ".startswith(f"{e} ") for e in ended)}
+                wanted |= {(number, reason): True for reason in added}
+                # The later one wins, also if the clock was set back.
+                time_ms = max([self._wall_ms(), *(each.time_ms + 1 for each in self._read(number))])
+                changes += [Mark(*key, time_ms, new) for key, new in wanted.items() if new != known.get(key, False)]
+            self._keep(changes)
+        return bool(changes)
+
+    def merge(self, told: Iterable[Mark]) -> list[Mark]:
+        """Store the marks that are newer than the stored ones. Return the stored protections that are not among them.
+
+        The order in which they have arrived does not matter.
+        """
+        given = {*told}
+        with self._changing:
+            for each in given - {*self._all()}:
+                # A damaged row keeps its patient's records closed, and must not cost the others their marks.
+                with suppress(RowDamagedError, DataKeyDamagedError):
+                    self._keep([each])
+            return [each for each in self._all() if each not in given and each.reason != _FORGOTTEN]
+
+    def adopt(self, old: DataKeys, renamed: Callable[[str], str]) -> None:
+        """Add a predecessor's marks. ``renamed`` returns what one of its numbers is called here."""
+        for each in Protections(old)._all():
+            if each.is_set:
+                self.note([renamed(each.number)], {each.reason: True})
+
+    def _keep(self, marks: Iterable[Mark]) -> None:
+        for mark in marks:
+            before = self._read(mark.number)
+            newest = {(each.number, each.reason): each for each in sorted([*before, mark])}
+            if (after := [*newest.values()]) != before:
+                self._rows.put(self._name(mark.number), msgspec.msgpack.encode(after))
+
+    def _reasons(self, numbers: Iterable[str]) -> set[str]:
+        return {each.reason for number in filter(_has_system, numbers) for each in self._of(number) if each.is_set}
+
+    def _of(self, number: str) -> list[Mark]:
+        return [each for each in self._read(number) if _has_same_system(number, each.number)]
+
+    def _all(self) -> Iterator[Mark]:
+        return (each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[Mark]))
+
+    def _read(self, number: str) -> list[Mark]:
+        """Return the marks of each number that has this value."""
+        row = self._rows.get(self._name(number))
+        return msgspec.msgpack.decode(row, type=list[Mark]) if row else []
+
+    def _name(self, number: str) -> bytes:
+        return self._digest(plain_number(number)).encode()
+
+
+def _has_system(number: str) -> bool:
+    return not number.startswith("|")
+
+
+def _has_same_system(number: str, other: str) -> bool:
+    """A number that was typed without a system may be of any."""
+    systems = {number.rpartition("|")[0], other.rpartition("|")[0]}
+    return len(systems) == 1 or DESK_SYSTEM in systems

@@ -1,0 +1,183 @@
+"""Gives a member's tombstones to the other members, and gets them back after a restoration or a merger.
+
+The others cannot read them. They learn how many there are, and when each one came (docs/spec/forgetting.md).
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated
+
+import msgspec
+import trio
+from typing_extensions import override
+
+from caretrace.protocol.codec import Bytes32, Form, MemberName, Value
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import PeerService, or_empty
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower, unfinished_of
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.tombstones import TombstoneFile, id_of
+from node.ledger.contracts.entries import MEMBER_NAMES, acts_for
+
+TOMBSTONE_BYTES_MAX = 1 << 15
+MEMBER_BYTES_MAX = 64 << 20
+"""How much a node keeps for another member: about 100,000 tombstones."""
+PAGE = 50
+FETCH_S = 120.0
+
+_Page = Annotated[
+    tuple[Annotated[bytes, msgspec.Meta(max_length=TOMBSTONE_BYTES_MAX)], ...], msgspec.Meta(max_length=PAGE)
+]
+
+log = logging.getLogger("caretrace.custody")
+
+
+class _Request(Value, frozen=True):
+    """Offers tombstones of ``member``. With ``after``, it also asks for those behind this id."""
+
+    member: MemberName
+    offered: _Page
+    after: Bytes32 | None
+
+
+class _Answer(Value, frozen=True):
+    summary: Bytes32
+    page: _Page
+
+
+_BYTES_MAX = (PAGE + 1) * TOMBSTONE_BYTES_MAX
+TOMBSTONES_SERVICE: PeerService[_Request, _Answer | None] = PeerService(
+    "custody.tombstones", Form(_Request, _BYTES_MAX), or_empty(Form(_Answer, _BYTES_MAX)), timeout_s=5.0
+)
+
+
+class TombstoneExchange(Follower[str]):
+    """Makes each other member's copy of this member's tombstones equal to its own.
+
+    Attributes:
+        has_asked_all: whether this run has asked each other member once, with or without an answer.
+    """
+
+    name = "tombstones"
+    # Members of release 0.5.0 never answer, so nothing stays pending. A member that connects is asked at once.
+    rescan_s = 600.0
+    # A ledger that is behind may lack members.
+    needs_current_ledger = True
+
+    def __init__(
+        self,
+        context: MemberContext,
+        file: TombstoneFile,
+        is_own: Callable[[bytes], bool],
+        on_round: Callable[[], None],
+    ) -> None:
+        """``is_own`` tells whether this member has made a tombstone. ``on_round`` is called when there may be news."""
+        super().__init__(context)
+        self._file = file
+        self._is_own = is_own
+        self._on_round = on_round
+        self.has_asked_all = False
+
+    @override
+    async def keys_due(self) -> list[str]:
+        """Return all members. This member's own name stands for the end of a round."""
+        return [*self._others(), self._context.member]
+
+    @override
+    async def work(self, keys: Sequence[str]) -> Iterable[str]:
+        """Compare with these members at once."""
+        member, returned = self._context.member, list[bytes]()
+        own, summary = await in_thread(lambda: (self._file.of(member), self._file.summary(member)))
+
+        async def compare(peer: str) -> bool:
+            if (answer := await self._ask(peer, member)) is None or answer.summary == summary:
+                return answer is not None
+            theirs = await self._all_at(peer, member)
+            returned.extend(theirs or ())
+            return theirs is not None and await self._offer(peer, [*{*own} - {*theirs}])
+
+        await unfinished_of([peer for peer in keys if peer != member], compare)
+        new = await in_thread(self._keep_own, {*returned} - {*own})
+        if new or (member in keys and not self.has_asked_all):
+            self.has_asked_all |= member in keys
+            self._on_round()
+        return ()
+
+    def _keep_own(self, returned: set[bytes]) -> bool:
+        # Attack: a member invents a tombstone, so that this hospital forgets a patient.
+        own = [*filter(self._is_own, returned)]
+        if len(own) < len(returned):
+            log.warning("other members have sent %d tombstones that do not open here", len(returned) - len(own))
+        self._file.add(self._context.member, own)
+        return bool(own)
+
+    async def announce(self, tombstones: Sequence[bytes]) -> list[str]:
+        """Give new tombstones to all other members. Return those that have stored them."""
+        others = self._others()
+        return sorted({*others} - {*await unfinished_of(others, lambda peer: self._offer(peer, tombstones))})
+
+    async def fetch(self, predecessor: str) -> set[bytes]:
+        """Return what this node and all reachable members have as tombstones of a predecessor."""
+        found = {*await in_thread(self._file.of, predecessor)}
+
+        async def ask(peer: str) -> bool:
+            theirs = await self._all_at(peer, predecessor)
+            found.update(theirs or ())
+            return theirs is not None
+
+        if silent := sorted(await unfinished_of(self._others(), ask)):
+            log.warning("these members did not say whom %s has forgotten: %s", predecessor, ", ".join(silent))
+        return found
+
+    @TOMBSTONES_SERVICE.handler
+    async def on_request(self, peer: str, request: _Request) -> _Answer | None:
+        """Keep and return the tombstones of the asking member. Its successor may also read them."""
+        # A successor asks right after the vote.
+        if request.member != peer and not acts_for(peer, request.member, self._context.state):
+            await self._context.catch_up(self._context.ledger.head.header.height + 1)
+        # Attack: a member fills the space of another one, or counts its tombstones.
+        if request.member != peer and (request.offered or not acts_for(peer, request.member, self._context.state)):
+            return None
+        try:
+            return await in_thread(self._answer, request)
+        except VaultError as error:
+            log.error("the tombstones of %s cannot be stored or read: %s", request.member, error)
+            return None
+
+    def _answer(self, request: _Request) -> _Answer | None:
+        if request.offered and self._file.size_bytes(request.member) > MEMBER_BYTES_MAX:
+            log.warning("%s has sent too many tombstones, and its new ones are not stored", request.member)
+            return None
+        self._file.add(request.member, request.offered)
+        page = () if request.after is None else self._file.of(request.member, request.after, PAGE)
+        return _Answer(self._file.summary(request.member), tuple(page))
+
+    def _others(self) -> list[str]:
+        return [each for each in MEMBER_NAMES.get(self._context.state) if each != self._context.member]
+
+    async def _ask(
+        self, peer: str, member: str, offered: Sequence[bytes] = (), after: bytes | None = None
+    ) -> _Answer | None:
+        return await TOMBSTONES_SERVICE.ask(self._context.peers, peer, _Request(member, tuple(offered), after))
+
+    async def _offer(self, peer: str, tombstones: Sequence[bytes]) -> bool:
+        for start in range(0, len(tombstones), PAGE):
+            if await self._ask(peer, self._context.member, tombstones[start : start + PAGE]) is None:
+                return False
+        return True
+
+    async def _all_at(self, peer: str, member: str) -> list[bytes] | None:
+        """Return all tombstones that a peer has of a member; None if it does not answer."""
+        found, size_bytes = list[bytes](), 0
+        # Attack: a member sends pages without end, or slowly, so that this node never serves names again.
+        with trio.move_on_after(FETCH_S):
+            while size_bytes <= MEMBER_BYTES_MAX + _BYTES_MAX:
+                answer = await self._ask(peer, member, after=id_of(found[-1]) if found else bytes(32))
+                if answer is None:
+                    break
+                found += answer.page
+                size_bytes += sum(len(each) + 64 for each in answer.page)
+                if len(answer.page) < PAGE:
+                    return found
+        return None

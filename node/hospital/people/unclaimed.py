@@ -1,0 +1,519 @@
+"""Registers patients who have no key, and stores their objections and the checks of their identity.
+
+Such a file is *unclaimed* until its patient comes to the desk with a key. The key that signs the registration can sign
+nothing else (docs/spec/unclaimed.md).
+"""
+
+import hmac
+import logging
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from threading import Lock
+from typing import NamedTuple
+
+import msgspec
+import trio
+from nacl.utils import random
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityEvidence, RegisterPatient
+from caretrace.protocol.signatures import public_key_of
+from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
+from caretrace.protocol.treatment import BY_TREATMENT
+from node.formats.fhir.patient_matching import Demographics, plain_words, traits_of
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, why_refused
+from node.hospital.member.threads import in_thread
+from node.hospital.people.linked_charts import OtherFiles
+from node.hospital.people.patient_index import DESK_SYSTEM, Cause, Match, PatientNames, PatientNumbers, plain_number
+from node.hospital.people.protections import PROTECTED, Protections
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import VaultUnreachableError
+from node.ledger.contracts.consent import is_closed_by_patient
+from node.ledger.contracts.entries import PEOPLE, AccessEntry, RecordEntry
+from node.ledger.contracts.people import began_without_key
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.signers import is_unclaimed
+
+log = logging.getLogger("caretrace.custody")
+
+SINCE_VERSION = 4
+OBJECTED = "registration.objected"
+NOT_CHECKED = "claim.not_checked"
+CHECK_LASTS_MS = 3_600_000
+EMERGENCY_WAIT_S = 2.5
+"""The hospital that searches waits 3 s for the answer."""
+_TOMBSTONES_WAIT_S = 15.0
+_PERIOD_S = 300
+_SEEDS = b"CARETRACE/registration/1"
+_ADOPTED_SEEDS = b"keys of registrations by predecessors"
+_PENDING = b"registration of "
+_IN_PLACE_OF = b"file in place of "
+
+
+class RegistrationError(Exception):
+    """A patient is not registered. ``code`` is stable; ``is_passing`` means that a later try may succeed."""
+
+    def __init__(self, code: str, detail: str, *, is_passing: bool = False) -> None:
+        """Give the code and the reason."""
+        super().__init__(detail)
+        self.code, self.is_passing = code, is_passing
+
+
+class PatientFile(NamedTuple):
+    """A patient's DID, and whether this request has registered it."""
+
+    did: bytes
+    is_new: bool
+
+
+class Objection(msgspec.Struct, frozen=True):
+    """The patient with a ``number`` wants no file without a key. ``cause`` says who noted that, and when.
+
+    If a merge has passed it on, ``origin`` is the plain number of the patient who has objected.
+    """
+
+    number: str
+    cause: Cause
+    origin: str = ""
+
+    def ends(self, noted: "Objection") -> bool:
+        """Tell whether this withdrawal ends an objection. One with an origin ends only what came from there."""
+        is_later = self.cause.time_ms >= noted.cause.time_ms
+        return is_later and self.origin in ("", noted.origin) and _may_be_same(self.number, noted.number)
+
+
+class IdentityCheck(msgspec.Struct, frozen=True):
+    """Somebody has checked that ``key`` is that of an unclaimed patient, or is the DID of their guardian."""
+
+    key: bytes
+    evidence: IdentityEvidence
+    cause: Cause
+
+
+def _may_be_same(number: str, other: str) -> bool:
+    """Tell whether two numbers differ only in their spelling, or in that one was typed without a system."""
+    systems = {number.rpartition("|")[0], other.rpartition("|")[0]}
+    is_typed = DESK_SYSTEM in systems and "" not in systems
+    return plain_number(number) == plain_number(other) and (len(systems) == 1 or is_typed)
+
+
+class Objections:
+    """The objections at one hospital. They outlast ``patient forget``. All methods block on the disk.
+
+    ``node.hospital.people.patient_erasure`` has the other members keep them, so that they also outlast the disk.
+    """
+
+    _changing = Lock()
+
+    def __init__(self, data_keys: DataKeys) -> None:
+        """Store them with the data keys, so that every backup has them."""
+        self._digest = data_keys.digest
+        self._rows = data_keys.rows("objection")
+        self._protections = Protections(data_keys)
+
+    def find(self, numbers: Sequence[str]) -> Objection | None:
+        """Return an objection of the patient with these numbers."""
+        found = (each for number in numbers for each in self._near(number) if _may_be_same(number, each.number))
+        return next(found, None)
+
+    def to_file(self, state: StateReader, did: bytes, numbers: Sequence[str]) -> Objection | None:
+        """Return the objection to a file with these numbers. It began without a key, or replaces one that did."""
+        may_have_one = began_without_key(state, did) or self._protections.has_moved_objection(numbers)
+        return self.find(numbers) if may_have_one else None
+
+    def add(self, objection: Objection) -> None:
+        """Store an objection. If the number has one, the earlier one stays."""
+        with self._changing:
+            near = self._near(objection.number)
+            if all(each.number != objection.number for each in near):
+                self._rows.put(self._name(objection.number), msgspec.msgpack.encode([*near, objection]))
+
+    def merge(self, noted: Sequence[Objection], withdrawals: Sequence[Objection]) -> list[Objection]:
+        """Store the ``noted`` objections, and remove those with a later withdrawal. Return the others that it has.
+
+        The order in which they have arrived does not matter.
+        """
+        ends, rows = defaultdict[str, list[Objection]](list), defaultdict[str, list[Objection]](list)
+        for each in withdrawals:
+            ends[plain_number(each.number)].append(each)
+        with self._changing:
+            for each in sorted(
+                {*self.all(), *noted}, key=lambda each: (bool(each.origin), each.cause.time_ms, each.number)
+            ):
+                plain = plain_number(each.number)
+                row, is_withdrawn = rows[plain], any(end.ends(each) for end in ends[plain])
+                if not is_withdrawn and all(other.number != each.number for other in row):
+                    row.append(each)
+            for plain, row in rows.items():
+                if {*row} == {*self._near(plain)}:
+                    continue
+                if row:
+                    self._rows.put(self._name(plain), msgspec.msgpack.encode(row))
+                else:
+                    self._rows.remove(self._name(plain))
+        return [*{each for row in rows.values() for each in row} - {*noted}]
+
+    def all(self) -> list[Objection]:
+        """Return all objections, the newest first."""
+        found = (each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[Objection]))
+        return sorted(found, key=lambda each: -each.cause.time_ms)
+
+    def _near(self, number: str) -> list[Objection]:
+        row = self._rows.get(self._name(number))
+        return msgspec.msgpack.decode(row, type=list[Objection]) if row else []
+
+    def _name(self, number: str) -> bytes:
+        return self._digest(plain_number(number)).encode()
+
+
+class IdentityChecks:
+    """Who has checked the people who got an unclaimed file at this hospital. All methods block on the disk."""
+
+    def __init__(self, data_keys: DataKeys) -> None:
+        """Store them with the data keys, so that every backup has them."""
+        self._rows = data_keys.rows("checked")
+        self._changing = Lock()
+
+    def of(self, patient: bytes) -> list[IdentityCheck]:
+        """Return the checks about a patient, in the order in which they were added."""
+        row = self._rows.get(patient)
+        return msgspec.msgpack.decode(row, type=list[IdentityCheck]) if row else []
+
+    def add(self, patient: bytes, check: IdentityCheck) -> None:
+        """Store a check. None is ever removed."""
+        with self._changing:
+            if check not in (earlier := self.of(patient)):
+                self._rows.put(patient, msgspec.msgpack.encode([*earlier, check]))
+
+    def patients(self) -> list[bytes]:
+        """Return the patients who have checks."""
+        return [patient for patient, _ in self._rows.items()]
+
+
+def _seed_keys(data_keys: DataKeys) -> list[bytes]:
+    """Return the key from which this hospital derives its registrations, and then those of its predecessors."""
+    adopted = data_keys.find_known(_ADOPTED_SEEDS)
+    return [data_keys.derived_key(_SEEDS), *(msgspec.msgpack.decode(adopted, type=list[bytes]) if adopted else ())]
+
+
+def adopt_desk_notes(old: DataKeys, own: DataKeys, renamed: Callable[[str], str]) -> None:
+    """Add a predecessor's objections, checks and marks. ``renamed`` returns what one of its numbers is called."""
+    objections, old_checks, checks = Objections(own), IdentityChecks(old), IdentityChecks(own)
+    for objection in Objections(old).all():
+        objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
+    Protections(own).adopt(old, renamed)
+    own.keep_known(_ADOPTED_SEEDS, msgspec.msgpack.encode(sorted({*_seed_keys(own)[1:], *_seed_keys(old)})))
+    for patient in old_checks.patients():
+        for check in old_checks.of(patient):
+            checks.add(patient, check)
+
+
+class Registrar:
+    """Finds the file of a hospital's patient, and registers one without a key if there is none."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeys,
+        numbers: PatientNumbers,
+        names: PatientNames,
+        protections: Protections,
+        *,
+        is_on: bool,
+    ) -> None:
+        """``is_on`` is the setting ``register_without_key``."""
+        self._context = context
+        self._data_keys = data_keys
+        self._numbers = numbers
+        self._names = names
+        self.is_on = is_on
+        self.objections = Objections(data_keys)
+        self.protections = protections
+        self.checks = IdentityChecks(data_keys)
+        self.tombstones_replayed: trio.Event | None = None
+        self._changing = trio.Lock()
+
+    async def register(
+        self, numbers: Sequence[str], person: Demographics, timeout_s: float = COMMIT_TIMEOUT_S
+    ) -> PatientFile:
+        """Return the file of the patient with these numbers (``system|value``), and register it if there is none.
+
+        A patient gets one file, also if requests run at the same time, or the node is killed. A file that exists is
+        returned whatever the setting is. If it began without a key and its patient has objected, it is refused.
+
+        Raises:
+            RegistrationError: the code is ``registration.off``, ``.version``, ``.objected``, ``.incomplete``,
+                ``patient.another``, ``.unconfirmed``, ``.protected``, or the ledger's.
+            VaultError: the node cannot read or store the numbers.
+        """
+        async with self._changing:
+            numbers = await in_thread(self._with_spellings, numbers, person)
+            did = await in_thread(self._owner, numbers)
+            await in_thread(self._require_no_objection, numbers, did)
+            if did is not None:
+                await self._link(did, numbers, person)
+                return PatientFile(did, is_new=False)
+            self._require_possible(person)
+            if await in_thread(self.protections.policy_for, numbers) == "closed":
+                raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no file without a key")
+            seed = await in_thread(self._seed_for, numbers, person)
+        await self._commit(seed, timeout_s)
+        async with self._changing:
+            # Meanwhile, another request may have finished this, or the desk may have linked the patient's own key.
+            owner = await in_thread(self._owner, numbers)
+            did = owner or public_key_of(seed)
+            await self._link(did, numbers, person)
+        if owner is None:
+            log.info("registered %s without a key", encode_did(did))
+        return PatientFile(did, is_new=owner is None)
+
+    async def recover(self, number: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
+        """Give an unused number back to its file without a key, if a restoration has parted them. Return that file."""
+        if not self.is_on or number.startswith("|"):
+            return None
+        async with self._changing:
+            seed = await in_thread(self._derived_seed, [number], person)
+            if seed is None or PEOPLE.get(self._context.state, did := public_key_of(seed)) is None:
+                return None
+            if stores_name:
+                await self._link(did, [number], person)
+            else:
+                await self._numbers.link(did, [number])
+        return did
+
+    async def register_in_place_of(self, wrong: bytes) -> bytes:
+        """Return a file without a key for the patient whose file somebody else has claimed. It has no number yet.
+
+        Raises the same errors as ``register``.
+        """
+        name, pending = _IN_PLACE_OF + wrong, f"{_IN_PLACE_OF.decode()}{encode_did(wrong)}"
+        if (did := await in_thread(self._data_keys.find_known, name)) is None:
+            if obstacle := self.obstacle():
+                raise obstacle
+            async with self._changing:
+                seed = await in_thread(self._seed_for, [pending])
+            await self._commit(seed, COMMIT_TIMEOUT_S)
+            did = public_key_of(seed)
+            await in_thread(self._data_keys.keep_known, name, did)
+        await in_thread(self._data_keys.forget_known, _PENDING + pending.encode())
+        return did
+
+    async def for_emergency(self, matches: Sequence[Match]) -> tuple[list[Match], bool]:
+        """Register the patients whom an emergency has found, and tell whether that is finished.
+
+        Those who have objected, are protected, or cannot be registered, are returned without a DID.
+        """
+        found, errors = list(matches), list[RegistrationError]()
+
+        async def register(place: int, match: Match) -> None:
+            did = match.did
+            if did is None and self.is_on and (known := await in_thread(self._names.by_number, match.number)):
+                try:
+                    did, _ = await self.register(known.numbers, known.person, EMERGENCY_WAIT_S)
+                except RegistrationError as error:
+                    log.warning("an emergency has found a patient who is not registered: %s", error)
+                    errors.append(error)
+            elif did and (await self.has_objected(did) or await in_thread(self._is_hidden, did)):
+                did = None
+            found[place] = msgspec.structs.replace(match, did=did)
+
+        async with trio.open_nursery() as nursery:
+            for place, match in enumerate(matches):
+                nursery.start_soon(register, place, match)
+        return found, not any(each.is_passing for each in errors)
+
+    def _is_hidden(self, did: bytes) -> bool:
+        is_keyless = is_unclaimed(self._context.state, did)
+        return is_keyless and self.protections.policy_for(self._numbers.numbers_of(did)) == "closed"
+
+    def is_forgotten(self, numbers: Sequence[str]) -> bool:
+        """Tell whether a patient was forgotten, and the hospital has not stored their name again. This blocks."""
+        if not self.protections.was_forgotten(numbers):
+            return False
+        typed = (f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in numbers)
+        return not any(known.person.name for known in map(self._names.by_number, (*numbers, *typed)) if known)
+
+    def note_return(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
+        """Store the name of a forgotten patient who is admitted again. This blocks."""
+        if self.is_forgotten(numbers):
+            self._names.learn(did, self._numbers.numbers_of(did), person)
+
+    async def lacks_check(self, call: Transaction) -> bool:
+        """Tell whether a call gives an unclaimed file to somebody whom nobody here has checked in the last hour.
+
+        That is a claim, or the appointment of a guardian by this hospital alone.
+        """
+        arguments, signers = call.arguments, call.body.signers
+        if isinstance(arguments, FinishRecovery):
+            key = signers[0]
+        elif isinstance(arguments, AppointGuardian) and len(signers) == 1:
+            key = arguments.delegate
+        else:
+            return False
+        if not is_unclaimed(self._context.state, arguments.patient):
+            return False
+        checks, since_ms = await in_thread(self.checks.of, arguments.patient), self._context.wall_ms() - CHECK_LASTS_MS
+        return not any(each.key == key and each.cause.time_ms >= since_ms for each in checks)
+
+    async def has_objected(self, did: bytes) -> bool:
+        """Tell whether a patient has closed their file, or has objected here to one that began without a key."""
+        state = self._context.state
+        return await self.is_closed(did) or await in_thread(
+            lambda: self.objections.to_file(state, did, self._numbers.numbers_of(did)) is not None
+        )
+
+    async def keep_objections(self, moving: Sequence[str]) -> None:
+        """Let the objections under some numbers also close the file that is about to get them, with their records."""
+        for number in moving:
+            if await in_thread(self._closes_its_file, number):
+                await self.protections.note_moved_objection(number)
+
+    def _closes_its_file(self, number: str) -> bool:
+        did = self._numbers.owner(number)
+        return did is not None and self.objections.to_file(self._context.state, did, [number]) is not None
+
+    async def is_closed(self, did: bytes) -> bool:
+        """Tell whether a patient has closed this file, or one that they have linked with it."""
+        state = self._context.state
+        files, _ = await in_thread(OtherFiles(self._data_keys).linked, state, did, reads_only=True)
+        return any(is_closed_by_patient(state, each) for each in files)
+
+    async def lacks_tombstones(self) -> bool:
+        """Wait briefly. Tell whether the home may still not know of an objection, a protection or a moved number.
+
+        That can be so after any start: nothing in a home shows that its machine was rolled back.
+        """
+        with trio.move_on_after(_TOMBSTONES_WAIT_S) as waiting:
+            if self.tombstones_replayed is not None and not self.tombstones_replayed.is_set():
+                await self.tombstones_replayed.wait()
+        return waiting.cancelled_caught or self._names.are_withheld
+
+    async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
+        """Refuse a permit while a restored home may lack the objection or the protection that closes its file.
+
+        Raises:
+            WithheldError: the reader may ask again.
+        """
+        may_be_closed = permit.consent == BY_TREATMENT or began_without_key(self._context.state, record.patient)
+        if self._names.are_withheld and may_be_closed:
+            detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
+            raise WithheldError(VaultUnreachableError.code, detail)
+
+    def warning(self) -> str:
+        """Say why the setting has no effect; empty if it has, or is off."""
+        why = self._too_old()
+        return f"register_without_key has no effect: {why}" if self.is_on and why else ""
+
+    def obstacle(self) -> RegistrationError | None:
+        """Return why this member can register nobody without a key, or None if it can."""
+        if not self.is_on:
+            detail = "this hospital registers no patients without a key: register_without_key is off in config.toml"
+            return RegistrationError("registration.off", detail)
+        detail = self._too_old()
+        return RegistrationError("registration.version", detail) if detail else None
+
+    def _too_old(self) -> str:
+        # Under older rules, nobody could ever claim the file.
+        if (version := version_in_force(self._context.state)) < SINCE_VERSION:
+            return f"patients without a key need protocol version {SINCE_VERSION}, and the network follows {version}"
+        return ""
+
+    def _with_spellings(self, numbers: Sequence[str], person: Demographics) -> list[str]:
+        """Return the numbers that identify the patient, and those under which the desk has typed the same person."""
+        own, traits = self._numbers.identifying(numbers), traits_of([person.resource()])
+        if all(each.startswith("|") for each in own):
+            raise RegistrationError("registration.incomplete", "the patient has no number that identifies them here")
+        typed = (
+            other
+            for number in own
+            for known in self._names.by_typed_number(number.rpartition("|")[2])
+            if not traits_of([known.person.resource()]).differences(traits)
+            for other in known.numbers
+            if _may_be_same(number, other)
+        )
+        return list(dict.fromkeys((*own, *typed)))
+
+    def _owner(self, numbers: Sequence[str]) -> bytes | None:
+        owners = set(filter(None, (self._numbers.owner(each) for each in numbers if not each.startswith("|"))))
+        if len(owners) > 1:
+            raise RegistrationError("patient.another", "these numbers belong to different patients here")
+        return next(iter(owners), None)
+
+    def _require_no_objection(self, numbers: Sequence[str], did: bytes | None) -> None:
+        objections, state = self.objections, self._context.state
+        if (
+            objections.to_file(state, did, [*numbers, *self._numbers.numbers_of(did)])
+            if did
+            else objections.find(numbers)
+        ):
+            raise RegistrationError(OBJECTED, "the patient has objected to a file without a key")
+
+    def _require_possible(self, person: Demographics) -> None:
+        if obstacle := self.obstacle():
+            raise obstacle
+        if not (person.name and person.birth_date):
+            detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the file"
+            raise RegistrationError("registration.incomplete", detail)
+
+    def _seed_for(self, numbers: Sequence[str], person: Demographics | None = None) -> bytes:
+        """Return the key of a pending registration, or store a new one. It is on the disk before a call is sent."""
+        names = [_PENDING + each.encode() for each in numbers if not each.startswith("|")]
+        seed = next(filter(None, map(self._data_keys.find_known, names)), None)
+        seed = seed or (self._derived_seed(numbers, person) if person else None) or random(32)
+        for name in names:
+            self._data_keys.keep_known(name, seed)
+        return seed
+
+    def _derived_seed(self, numbers: Sequence[str], person: Demographics) -> bytes | None:
+        """Return the key that a restored home computes again, so that it finds a file that is newer than its backup.
+
+        A successor finds its predecessors' files in the same way.
+        Return None if that file has another number, or was claimed: the home may have lost that the claim was wrong.
+        """
+        number = next(each for each in numbers if not each.startswith("|"))
+        given = plain_words(person.given)[:1]
+        about = msgspec.json.encode((number.rpartition("|")[0], plain_number(number), person.birth_date, given))
+        seeds, state = [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)], self._context.state
+        for seed in seeds:
+            if is_unclaimed(state, did := public_key_of(seed)) and not self._numbers.numbers_of(did):
+                return seed
+        return seeds[0] if PEOPLE.get(state, public_key_of(seeds[0])) is None else None
+
+    async def _commit(self, seed: bytes, timeout_s: float) -> None:
+        context, custodian, did = self._context, self._context.custodian, public_key_of(seed)
+        if PEOPLE.get(context.state, did) is not None:
+            return
+        # Requests of one period sign the same bytes, so that the patient's trail does not begin with a refused call.
+        nonce, until_s = sha256(did).digest()[:NONCE_BYTES], (context.now_s() // _PERIOD_S + 2) * _PERIOD_S
+        about = (custodian.chain_id, nonce, until_s, custodian.member, (did, custodian.service_key))
+        body = encode_body(*about, "identity.register_patient", RegisterPatient(custodian.encryption_key))
+        signatures = [sign_body(body, each) for each in (seed, custodian.service_seed)]
+        (answer,) = await context.submit([encode_envelope(body, signatures)])
+        if isinstance(answer, bytes):
+            refusal = await why_refused(context.ledger, context.commits, transaction_id(body), timeout_s)
+        else:
+            refusal = answer.code, answer.detail
+        if refusal and PEOPLE.get(context.state, did) is None:
+            raise RegistrationError(*refusal, is_passing=True)
+
+    async def _link(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
+        """Give a file the numbers that it lacks, and remove the key of its registration. Each step can be repeated."""
+        pending = await in_thread(self._pending, numbers)
+        new = await in_thread(lambda: [each for each in numbers if self._numbers.owner(each) is None])
+        if not (pending or new):
+            return
+        traits = traits_of([person.resource()])
+        if differences := await self._numbers.differences(did, numbers, traits):
+            detail = f"this hospital knows the patient's number with another {' and '.join(differences)}"
+            raise RegistrationError("patient.unconfirmed", detail)
+        await self._numbers.remember(did, new, None)
+        await self._numbers.learn(did, numbers, traits)
+        await in_thread(self._names.learn, did, numbers, person)
+        for name in pending:
+            await in_thread(self._data_keys.forget_known, name)
+
+    def _pending(self, numbers: Sequence[str]) -> list[bytes]:
+        return [name for name in (_PENDING + each.encode() for each in numbers) if self._data_keys.find_known(name)]

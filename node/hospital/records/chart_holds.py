@@ -1,0 +1,314 @@
+"""Stores what a hospital has closed for everybody: frozen files, and records that are another patient's.
+
+The ledger shows neither. So the hospital signs each closure and sends it to all members. They apply it to their copies,
+and return it to a node that was restored from an older backup (docs/spec/records.md, Closures).
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import nsmallest
+from typing import Annotated
+
+import msgspec
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.protocol.codec import Bytes32, Bytes64, Form, MemberName, Uint, Value, encode
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Follower, unfinished_of
+from node.hospital.people.patient_index import Cause
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.ledger.contracts.entries import (
+    MEMBER_KEYS,
+    MEMBER_NAMES,
+    PEOPLE,
+    RECORDS,
+    are_one,
+    former_hospitals,
+    present_name,
+)
+from node.ledger.contracts.record_state import load_versions
+from node.ledger.contracts.signers import acting_names
+
+log = logging.getLogger("caretrace.custody")
+
+PAGE_LENGTH = 512
+START_WAIT_S = 3.0
+_KIND = "closure"
+
+
+class Closure(Value, frozen=True):
+    """What a member says about a file (a DID), or about a record (its first version). Its newest word counts.
+
+    For a file, ``count`` is 1 while it is frozen. For a record, so many of its first versions are closed.
+    """
+
+    member: MemberName
+    subject: Bytes32
+    count: Uint
+    time_ms: Uint
+
+
+class SignedClosure(Value, frozen=True):
+    """A closure, with the signature of a service key of its member."""
+
+    closure: Closure
+    key: Bytes32
+    signature: Bytes64
+
+
+class StoredClosure(msgspec.Struct, frozen=True):
+    """A closure here. Only its own member has the ``cause``, and knows which members still have to get it."""
+
+    signed: SignedClosure
+    cause: Cause | None = None
+    owed_to: tuple[str, ...] = ()
+
+
+_Page = Annotated[tuple[SignedClosure, ...], msgspec.Meta(max_length=2 * PAGE_LENGTH)]
+
+
+class ClosureExchange(Value, frozen=True):
+    """Gives a member closures. With ``after``, it asks for those of both members whose subjects come after it."""
+
+    closures: _Page
+    height: Uint
+    after: Annotated[bytes, msgspec.Meta(max_length=32)] | None = None
+
+
+CLOSURES_SERVICE: PeerService[ClosureExchange, tuple[SignedClosure, ...] | None] = PeerService(
+    "custody.closures",
+    Form(ClosureExchange, PAGE_LENGTH * 512),
+    Form(_Page | None, PAGE_LENGTH * 512),
+    10.0,
+    lambda _: None,
+)
+
+
+class Closures(Follower[str]):
+    """The closures that this member knows. As a follower, it exchanges them with each other member."""
+
+    name = "closures"
+    rescan_s = 30.0
+    needs_current_ledger = True
+
+    def __init__(
+        self, context: MemberContext, data_keys: DataKeys, tell_of_reads: Callable[[bytes, Sequence[bytes]], None]
+    ) -> None:
+        """Store them with the data keys. ``tell_of_reads`` adds the reads of some records to a patient's list."""
+        super().__init__(context)
+        self._tell_of_reads = tell_of_reads
+        self._rows = data_keys.rows(_KIND)
+        self._changing = trio.Lock()
+        # The members whose closures this run has fetched, and those that have all of this member's.
+        self._fetched, self._informed = set[str](), set[str]()
+        self._has_asked = trio.Event()
+
+    # The next methods block on the disk.
+
+    def freezes(self, patient: bytes) -> list[StoredClosure]:
+        """Return the freezes of a file that are in force, of any member."""
+        return [each for each in self._load(patient) if each.signed.closure.count]
+
+    def is_frozen(self, patient: bytes, custodian: str = "") -> bool:
+        """Tell whether a freeze closes this member's records of a file, or its copies of a ``custodian``'s.
+
+        Attack: a member that has added one record to a file closes those of all other hospitals.
+        """
+        state, holders = self._context.state, {custodian or self._context.member, self._context.member}
+        return any(
+            any(are_one(member, each, state) for each in holders) or freezes_all(state, member, patient)
+            for member in (each.signed.closure.member for each in self.freezes(patient))
+        )
+
+    def frozen_files(self) -> list[StoredClosure]:
+        """Return the freezes of all files that are in force, the newest first."""
+        found = (each for each in self._all() if each.signed.closure.count)
+        files = (each for each in found if PEOPLE.get(self._context.state, each.signed.closure.subject))
+        return sorted(files, key=lambda each: -each.signed.closure.time_ms)
+
+    def is_misfiled(self, record: bytes) -> bool:
+        """Tell whether a custodian of a record has said that this version belongs to another patient."""
+        state = self._context.state
+        versions = load_versions(state, record)
+        closures = (each.signed.closure for each in self._load(versions[0]))
+        return any(record in versions[: each.count] and _has_made(state, each.member, versions) for each in closures)
+
+    def _load(self, subject: bytes) -> list[StoredClosure]:
+        row = self._rows.get(subject)
+        return _decode(row) if row else []
+
+    def _all(self) -> Iterator[StoredClosure]:
+        return (each for _, row in self._rows.items() for each in _decode(row))
+
+    def _keep(self, new: StoredClosure) -> None:
+        """Store a closure, unless its member has said something newer."""
+        closure, state = new.signed.closure, self._context.state
+        try:
+            known = self._load(closure.subject)
+        except (RowDamagedError, DataKeyDamagedError) as error:
+            log.warning("a damaged row of closures is replaced by what another member keeps: %s", error)
+            known = []
+        same = [each for each in known if are_one(each.signed.closure.member, closure.member, state)]
+        if all(each.signed.closure.time_ms < closure.time_ms for each in same):
+            self._store(closure.subject, [*(each for each in known if each not in same), new])
+
+    def _store(self, subject: bytes, closures: list[StoredClosure]) -> None:
+        self._rows.put(subject, msgspec.msgpack.encode(closures))
+
+    # --- Closing ------------------------------------------------------------------------------------------------------
+
+    async def freeze(self, patient: bytes, cause: Cause, *, is_frozen: bool = True) -> None:
+        """Close a file for everybody, or end this member's freeze of it."""
+        await self._close(patient, int(is_frozen), cause)
+
+    async def misfile(self, versions: Sequence[bytes], count: int, right_patient: bytes | None) -> None:
+        """Close the first ``count`` versions of another patient's record, and tell that patient who has read it."""
+        await self._close(versions[0], count, None)
+        if right_patient:
+            await in_thread(self._tell_of_reads, right_patient, versions)
+
+    async def _close(self, subject: bytes, count: int, cause: Cause | None) -> None:
+        context, custodian, others = self._context, self._context.custodian, self._others()
+        async with self._changing:
+            known = (each.signed.closure for each in await in_thread(self._load, subject))
+            own = next((each for each in known if are_one(each.member, context.member, context.state)), None)
+            if count != (own.count if own else 0):
+                closure = Closure(context.member, subject, count, max(context.wall_ms(), own.time_ms + 1 if own else 0))
+                signature = sign(custodian.service_seed, _preimage(custodian.chain_id, closure))
+                signed = SignedClosure(closure, custodian.service_key, signature)
+                await in_thread(self._keep, StoredClosure(signed, cause, others))
+                self._informed.clear()
+                self.want(*others)
+
+    async def adopt(self, old: DataKeys) -> None:
+        """Add the closures in a predecessor's store."""
+        rows = await in_thread(lambda: [row for _, row in old.rows(_KIND).items()], reads_only=True)
+        await self._accept([each.signed for row in rows for each in _decode(row)])
+
+    def _others(self) -> tuple[str, ...]:
+        state = self._context.state
+        return tuple(name for name in acting_names(MEMBER_NAMES.get(state), state) if name != self._context.member)
+
+    # --- The exchange -------------------------------------------------------------------------------------------------
+
+    async def wait_for_others(self) -> None:
+        """Wait briefly until each member was asked. A restored home lacks closures, and so does one that was down."""
+        with trio.move_on_after(START_WAIT_S):
+            await self._has_asked.wait()
+
+    @override
+    async def keys_due(self) -> set[str]:
+        """Return the members with which no exchange has ended since the start, or since the newest closure."""
+        return {*self._others()} - self._informed
+
+    @override
+    async def work(self, keys: Sequence[str]) -> list[str]:
+        """Exchange closures with these members. One that is offline, or runs 0.6.0, is due again at the next scan."""
+        due = {*keys} & await self.keys_due()
+        self._informed |= due
+        try:
+            due = {*await unfinished_of(due, self._exchange_with)}
+        finally:
+            self._informed -= due
+        self._has_asked.set()
+        return []
+
+    async def _exchange_with(self, member: str) -> bool:
+        """Fetch once what a member keeps, and send it the closures that it lacks. Return whether it has answered."""
+
+        async def ask(closures: tuple[SignedClosure, ...], after: bytes | None) -> tuple[SignedClosure, ...] | None:
+            request = ClosureExchange(closures, self._context.ledger.head.height, after)
+            return await CLOSURES_SERVICE.ask(self._context.peers, member, request)
+
+        after = None if member in self._fetched else b""
+        while after is not None:
+            if (page := await ask((), after)) is None:
+                return False
+            subjects = await self._accept(page)
+            after = max((each for each in subjects if each > after), default=None)
+        self._fetched.add(member)
+        owed = await in_thread(lambda: [each.signed for each in self._all() if member in each.owed_to], reads_only=True)
+        for first in range(0, len(owed), PAGE_LENGTH):
+            some = tuple(owed[first : first + PAGE_LENGTH])
+            if await ask(some, None) is None:
+                return False
+            async with self._changing:
+                await in_thread(self._note_delivery, member, some)
+        return True
+
+    def _note_delivery(self, member: str, closures: Iterable[SignedClosure]) -> None:
+        for signed in closures:
+            stored = [
+                replace(each, owed_to=tuple({*each.owed_to} - {member})) if each.signed == signed else each
+                for each in self._load(signed.closure.subject)
+            ]
+            self._store(signed.closure.subject, stored)
+
+    @CLOSURES_SERVICE.handler
+    async def on_exchange(self, peer: str, request: ClosureExchange) -> tuple[SignedClosure, ...] | None:
+        """Store a member's closures, and return a page of its own and of this member's."""
+        if request.closures and not await self._context.catch_up(request.height):
+            return None
+        await self._accept(request.closures)
+        return () if request.after is None else await in_thread(self._page, peer, request.after, reads_only=True)
+
+    def _page(self, peer: str, after: bytes) -> tuple[SignedClosure, ...]:
+        state, pair = self._context.state, (peer, self._context.member)
+        later = [each.signed for each in self._all() if each.signed.closure.subject > after]
+        wanted = [each for each in later if present_name(each.closure.member, state) in pair]
+        subjects = set(nsmallest(PAGE_LENGTH, {each.closure.subject for each in wanted}))
+        return tuple(each for each in wanted if each.closure.subject in subjects)
+
+    async def _accept(self, closures: Sequence[SignedClosure]) -> list[bytes]:
+        """Store the valid closures, and return their subjects."""
+
+        def accept() -> list[bytes]:
+            valid = [*filter(self._is_valid, closures)]
+            for each in valid:
+                self._keep(StoredClosure(each))
+            return [each.closure.subject for each in valid]
+
+        async with self._changing:
+            return await in_thread(accept) if closures else []
+
+    def _is_valid(self, signed: SignedClosure) -> bool:
+        """Attack: a member returns a closure that this one never made, or a false end of a freeze."""
+        state, closure = self._context.state, signed.closure
+        owner = MEMBER_KEYS.get(state, signed.key)
+        if owner is None or (owner.kind, owner.member) != ("service", closure.member):
+            return False
+        if owner.retired_ms is not None and owner.retired_ms < closure.time_ms:
+            return False
+        try:
+            verify_signature(signed.key, _preimage(self._context.custodian.chain_id, closure), signed.signature)
+        except SignatureError:
+            log.warning("a closure in the name of %s has a false signature", closure.member)
+            return False
+        return bool(PEOPLE.get(state, closure.subject) or RECORDS.get(state, closure.subject))
+
+
+def freezes_all(state: StateReader, member: str, patient: bytes) -> bool:
+    """Tell whether a member's freeze covers other hospitals' records too: it is, or was, the patient's hospital."""
+    person = PEOPLE.get(state, patient)
+    hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
+    return any(are_one(member, each, state) for each in hospitals)
+
+
+def _decode(row: bytes) -> list[StoredClosure]:
+    return msgspec.msgpack.decode(row, type=list[StoredClosure])
+
+
+def _has_made(state: StateReader, member: str, versions: Iterable[bytes]) -> bool:
+    entries = (RECORDS.get(state, version) for version in versions)
+    return any(each and are_one(member, each.custodian, state) for each in entries)
+
+
+def _preimage(chain_id: bytes, closure: Closure) -> bytes:
+    return b"CARETRACE/closure/1" + chain_id + encode(closure)

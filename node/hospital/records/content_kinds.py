@@ -1,0 +1,72 @@
+"""Finds the media type and the title of a content. A reader who opens several records gets them with the keys."""
+
+from typing import NamedTuple
+
+from caretrace.keys.encryption import (
+    TITLE_CHARACTERS_MAX,
+    BlobOpener,
+    decrypt_stream,
+)
+from node.formats.analysis.identity_keys import title_of
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import may_have_text, resource_in
+
+_BEGINNINGS = {
+    b"%PDF-": "application/pdf",
+    b"\x89PNG": "image/png",
+    b"\xff\xd8\xff": "image/jpeg",
+    b"PK\x03\x04": "application/zip",
+    b"{\\rtf": "application/rtf",
+}
+_DICOM = slice(128, 132)
+_JSON, _XML, _TEXT, _OTHER = "application/json", "application/xml", "text/plain", "application/octet-stream"
+
+
+class ContentKind(NamedTuple):
+    """The media type of a content, and its title if it has one."""
+
+    content_type: str
+    title: str
+
+
+def kind_of_blob(data_key: bytes, commitment: bytes, beginning: bytes, size_bytes: int) -> ContentKind:
+    """Return the type and title of a record from the first piece of its ciphertext, which has ``size_bytes`` in all.
+
+    Raises:
+        BlobError: the piece is damaged, or does not match the commitment on the ledger.
+    """
+    if len(beginning) == size_bytes:
+        return kind_of(b"".join(decrypt_stream(data_key, [beginning], commitment)))
+    return ContentKind(_media_type(BlobOpener(data_key, commitment).update(beginning)), "")
+
+
+def kind_of(content: bytes) -> ContentKind:
+    """Return the type and title of a complete content."""
+    content_type = _media_type(content)
+    if content_type not in (_JSON, _XML):
+        return ContentKind(content_type, "")
+    try:
+        resource = resource_in(content)
+    except FhirError:
+        resource = None
+    if resource is None or resource["resourceType"] == "Binary":
+        return ContentKind(content_type, "")
+    form = content_type.partition("/")[2]
+    is_fhir = content_type == _JSON or b"http://hl7.org/fhir" in content[:4096]
+    # Some programs cut a text in the middle of an emoji. The rest of it cannot be encoded in UTF-8.
+    title = title_of(resource)[:TITLE_CHARACTERS_MAX].encode(errors="replace").decode()
+    return ContentKind(f"application/fhir+{form}" if is_fhir else content_type, title)
+
+
+def _media_type(content: bytes) -> str:
+    for beginning, content_type in _BEGINNINGS.items():
+        if content.startswith(beginning):
+            return content_type
+    if content[_DICOM] == b"DICM":
+        return "application/dicom"
+    first = content[:64].lstrip(b"\xef\xbb\xbf \r\n\t")[:1]
+    if first in (b"{", b"["):
+        return _JSON
+    if first == b"<":
+        return _XML
+    return _TEXT if content and may_have_text(content[:4096]) else _OTHER

@@ -1,0 +1,479 @@
+"""Copies records: if the patient permits it, a member fetches ciphertext and data key from another holder.
+
+The ledger must list the new holder first, so that a request to erase the record reaches every member that may have a
+key. Before it sends anything, a member checks this on its own ledger.
+"""
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Annotated, NamedTuple, TypeVar
+
+import msgspec
+import trio
+
+from caretrace.keys.encryption import (
+    BlobChangedError,
+    BlobError,
+    BlobOpener,
+    CopyFor,
+    Location,
+    SealError,
+    open_copied_key,
+    seal_copied_key,
+    sealed_size_bytes,
+)
+from caretrace.protocol.codec import UINT_MAX, Bytes32, DecodeError, Form, Uint, Value, encode
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import (
+    CHUNK_BYTES_MAX,
+    DETAIL_CHARACTERS_MAX,
+    Chunk,
+    PeerRefusal,
+    PeerUnreachableError,
+    SealedKey,
+    WithheldError,
+    withheld_for,
+)
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.records.access import Gatekeeper
+from node.hospital.records.erasure import destroy
+from node.hospital.records.held_records import ALL_READ, RecordLinks
+from node.hospital.records.release_policy import DENIED, words_for
+from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.vault.errors import BlobNotFoundError, VaultError
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import MEMBERS, RECORDS, RecordEntry, acts_for
+from node.ledger.contracts.record import must_give_back
+from node.ledger.contracts.record_state import keeping_members, load_holders, serving_members
+
+log = logging.getLogger("caretrace.custody")
+
+
+# --- Messages between nodes -------------------------------------------------------------------------------------------
+
+
+DETAILS_OFFSET = UINT_MAX
+"""With this offset, a holder sends the details of a record's location instead of ciphertext."""
+INTACT_OFFSET = UINT_MAX - 1
+"""With this offset, a holder that gives up its copy asks another one to confirm that it has the record."""
+_Day = Annotated[str, msgspec.Meta(pattern=r"\A([0-9]{4}-[0-9]{2}-[0-9]{2})?\Z")]
+
+
+class CopyRequest(Value, frozen=True):
+    """A holder asks another one for the data key (``offset`` is None), or for ciphertext from an offset."""
+
+    record: Bytes32
+    height: Uint
+    offset: Uint | None
+
+
+class CopiedKey(Value, frozen=True, tag="copy"):
+    """The data key, sealed to the new holder, with the content's length and its clinical day, if known."""
+
+    sealed_key: SealedKey
+    size_bytes: Uint
+    date: _Day
+
+
+COPY_REQUEST: Form[CopyRequest] = Form(CopyRequest, 64)
+COPY_ANSWER: Form[CopiedKey | Chunk | PeerRefusal] = Form(CopiedKey | Chunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
+COPY_SERVICE = PeerService("custody.copy", COPY_REQUEST, COPY_ANSWER, 10.0, withheld_for)
+DETAILS: Form[int] = Form(Uint, 9)
+
+
+# --- Sending and fetching copies --------------------------------------------------------------------------------------
+
+
+TURN_S = 1.0
+ARRIVALS_MAX = 8
+# Each copy begins with two requests. A member answers 100 requests a second, and consensus needs some of them.
+BEGIN_EVERY_S = 0.04
+CHECKED_BYTES_MAX = 64 << 20
+"""Of a longer ciphertext, a holder confirms only the length. Reading all of it would delay the answer too much."""
+
+T = TypeVar("T", Chunk, CopiedKey)
+
+
+class CopyError(Exception):
+    """No member sent a correct copy.
+
+    Attributes:
+        code: stable, such as ``record.not_holder``.
+    """
+
+    def __init__(self, code: str, detail: str) -> None:
+        """Give the code and the reason."""
+        super().__init__(detail)
+        self.code = code
+
+
+class _HeldRecord(NamedTuple):
+    """A record that a member may hold according to the ledger, and all members that have it."""
+
+    entry: RecordEntry
+    members: tuple[str, ...]
+
+
+class FetchProgress(NamedTuple):
+    """The length of a copy's ciphertext, and how much of it has arrived."""
+
+    size_bytes: int
+    come_bytes: int
+
+
+class _Arrival:
+    """The part of a copy that has arrived so far. Each piece is checked before it is stored.
+
+    Attributes:
+        data_key: the data key of the record.
+        location: where the copy is being stored.
+        before: the location of this member's earlier copy, if that is damaged or lost.
+        source: the member that sent the last piece, and will be asked for the next one.
+        size_bytes: the length of the ciphertext.
+        come_bytes: how much of it has arrived.
+    """
+
+    def __init__(
+        self,
+        vault: Vault,
+        data_key: bytes,
+        commitment: bytes,
+        copied: CopiedKey,
+        details: int,
+        source: str,
+        before: Location | None = None,
+    ) -> None:
+        """Begin a blob in a vault, which blocks. Length and day come from ``before``, or else from the sender.
+
+        Raises:
+            VaultError: the vault cannot store it.
+        """
+        blob, self._file = vault.begin()
+        self._opener = BlobOpener(data_key, commitment)
+        self.data_key = data_key
+        known = before or copied
+        self.location = Location(before.details if before else details, blob, known.size_bytes, known.date)
+        self.before = before
+        self.source = source
+        self.size_bytes = sealed_size_bytes(known.size_bytes)
+        self.come_bytes = 0
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the copy is complete."""
+        return self.come_bytes == self.size_bytes
+
+    async def take(self, chunk: Chunk) -> None:
+        """Add the next piece.
+
+        Raises:
+            BlobError: it is not a piece of the record.
+            VaultError: it could not be written.
+        """
+        await in_thread(self._opener.update, chunk.data)
+        await in_thread(self._file.write, chunk.data)
+        self.come_bytes += len(chunk.data)
+
+    async def keep(self) -> None:
+        """Make the copy available in the vault, if it matches the commitment on the ledger.
+
+        Raises:
+            BlobError: it does not match.
+            VaultError: it could not be written.
+        """
+        self._opener.finish()
+        await in_thread(self._file.keep)
+
+    def abandon(self) -> None:
+        """Remove everything that was stored."""
+        self._file.abandon()
+
+
+class Copies:
+    """Sends copies to members that may have one, and fetches the copies that this member should hold."""
+
+    def __init__(
+        self, context: MemberContext, gatekeeper: Gatekeeper, vault: Vault, data_keys: DataKeys, wholes: RecordLinks
+    ) -> None:
+        """Send copies from ``vault`` and ``data_keys``, and store fetched copies there."""
+        self._context = context
+        self._gatekeeper = gatekeeper
+        self._vault = vault
+        self._data_keys = data_keys
+        self.wholes = wholes
+        self.on_kept: list[Callable[[bytes], None]] = []
+        """They get each record that has arrived completely."""
+        self._fetching = trio.Lock()
+        self._arrivals: dict[bytes, _Arrival] = {}
+        # By record: the members that sent wrong content, with the error.
+        self._false_answers: dict[bytes, dict[str, CopyError]] = {}
+        # The members that have asked for the details of a record, and so store them with its copy.
+        self._asked_for_details: set[tuple[str, bytes]] = set()
+
+    @COPY_SERVICE.handler
+    async def on_request(self, peer: str, request: CopyRequest) -> CopiedKey | Chunk | PeerRefusal:
+        """Send the key, or a piece of ciphertext, to a member that should hold a record."""
+        try:
+            await self._gatekeeper.be_ready(request.height)
+            held = self._held(request.record, peer, must_be_permitted=request.offset != INTACT_OFFSET)
+            # A custodian that has lost its record also gets it from a copy that was taken back.
+            is_rescue = acts_for(peer, held.entry.custodian, self._context.state)
+            self._held(request.record, self._context.member, must_be_permitted=not is_rescue)
+            location, clearance = await self._gatekeeper.find(request.record)
+            if request.offset == DETAILS_OFFSET:
+                self._asked_for_details.add((peer, request.record))
+                return Chunk(sealed_size_bytes(location.size_bytes), encode(location.details))
+            if request.offset == INTACT_OFFSET:
+                return Chunk(await in_thread(self._check, request.record, location, reads_only=True), b"")
+            if request.offset is None:
+                time_s = self._context.ledger.head.header.time_ms // 1000
+                if code := clearance.for_copy(self._context.state, peer, time_s):
+                    why = "the patient has not permitted this member to have a copy"
+                    raise CopyError("record.not_permitted", why if code == DENIED else words_for(code))
+                key = await in_thread(self._data_keys.get, request.record)
+                log.info("%s is given the key of record %s, which it holds too", peer, request.record.hex())
+                # Attack: an older release decides by the ledger alone, so it would serve the copy to excluded readers.
+                lacks_details = location.details and (peer, request.record) not in self._asked_for_details
+                if lacks_details and not is_rescue:
+                    raise CopyError("record.not_permitted", "install a newer release to have a copy of this record")
+                self._asked_for_details.discard((peer, request.record))
+                return self._sealed(peer, request.record, held.entry, key.key, location)
+            size_bytes = sealed_size_bytes(location.size_bytes)
+            is_over = request.offset >= size_bytes
+            data = b"" if is_over else await in_thread(self._vault.read, location.blob, request.offset)
+            return Chunk(size_bytes, data)
+        except (WithheldError, CopyError) as error:
+            log.warning("no copy for %s: %s", peer, error.code)
+            return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+        except VaultError as error:
+            log.error("a copy for %s: %s", peer, error)
+            return PeerRefusal("record.not_held", "this member does not have the record's content or key")
+
+    def _check(self, record: bytes, location: Location) -> int:
+        """Return the length of a record's ciphertext, if it and its key are here. This blocks on the disk."""
+        size_bytes = sealed_size_bytes(location.size_bytes)
+        if self._size_bytes(record) != size_bytes:
+            raise CopyError("record.damaged", "this member has only a part of the record")
+        for _ in self._vault.pieces(location.blob, size_bytes) if size_bytes <= CHECKED_BYTES_MAX else ():
+            pass
+        return size_bytes
+
+    def _held(self, record: bytes, member: str, *, must_be_permitted: bool = True) -> _HeldRecord:
+        """Return a record that a member may hold according to the ledger.
+
+        Raises:
+            CopyError: the member may not hold it, or the patient has asked for its erasure or taken the copy back.
+        """
+        entry = RECORDS.get(self._context.state, record)
+        holders = None if entry is None else load_holders(self._context.state, record, entry)
+        members = () if holders is None else serving_members(self._context.state, holders)
+        if entry is None or holders is None or member not in members:
+            raise CopyError("record.not_holder", "this member does not hold the record according to the ledger")
+        if holders.requested_ms is not None:
+            raise CopyError("record.erased", "the patient has asked for the record's erasure")
+        time_s = self._context.ledger.head.header.time_ms // 1000
+        if must_be_permitted and must_give_back(self._context.state, member, record, entry, time_s):
+            raise CopyError("record.not_permitted", f"the patient has taken back the copy at {member}")
+        return _HeldRecord(entry, members)
+
+    def _sealed(self, peer: str, record: bytes, entry: RecordEntry, data_key: bytes, location: Location) -> CopiedKey:
+        member = MEMBERS.get(self._context.state, peer)
+        assert member is not None, "a holder is a member"
+        meant = CopyFor(self._context.custodian.chain_id, record, peer, entry.commitment)
+        sealed = seal_copied_key(member.encryption_key, data_key, meant)
+        return CopiedKey(sealed, location.size_bytes, location.date)
+
+    async def fetch(self, record: bytes, *, anew: bool = False) -> FetchProgress:
+        """Fetch this member's copy of a record for about a second, and return how much of it is here.
+
+        The next call continues where this one ended. If one member stops answering, another one is asked.
+        ``anew`` replaces a damaged copy.
+
+        Raises:
+            CopyError: this member may not hold the record according to the ledger, or no other holder sends it.
+            VaultError: the copy could not be stored.
+        """
+        async with self._fetching:
+            if not anew:
+                with suppress(BlobNotFoundError):
+                    size_bytes = await in_thread(self._size_bytes, record)
+                    return FetchProgress(size_bytes, size_bytes)
+            try:
+                return await self._continue(record, self._held(record, self._context.member))
+            except BlobError as error:
+                arrival = self._arrivals[record]
+                self._drop(record)
+                self._distrust(record, arrival.source, error)
+                return FetchProgress(arrival.size_bytes, 0)
+            except (CopyError, VaultError) as error:
+                if error.code != "custodian.unreachable":
+                    self._drop(record)
+                    # The next attempt asks all members again.
+                    self._false_answers.pop(record, None)
+                raise
+
+    async def abandon(self, record: bytes) -> None:
+        """Wait for the current turn of fetching, then remove the key and the ciphertext of an incomplete copy."""
+        async with self._fetching:
+            self._drop(record)
+
+    async def may_be_last(self, record: bytes, silent: set[str]) -> bool:
+        """Tell whether this member has a copy, and no holder that keeps the record confirms that it has it.
+
+        Members in ``silent`` are not asked. Those that do not answer are added to it.
+        """
+        try:
+            await in_thread(self._size_bytes, record, reads_only=True)
+        except BlobNotFoundError:
+            return False
+        except VaultError as error:
+            log.warning("the copy of record %s cannot be checked: %s", record.hex(), error)
+        entry, state = RECORDS.get(self._context.state, record), self._context.state
+        assert entry is not None, "a copy is of a registered record"
+        request = CopyRequest(record, self._context.ledger.head.header.height, INTACT_OFFSET)
+        for member in keeping_members(state, record, load_holders(state, record, entry)):
+            if member == self._context.member or member in silent:
+                continue
+            await trio.sleep(BEGIN_EVERY_S / 2)
+            try:
+                await self._ask(member, request)
+            except CopyError as error:
+                if error.code == "custodian.unreachable":
+                    silent.add(member)
+            else:
+                return False
+        return True
+
+    def _distrust(self, record: bytes, source: str, error: BlobError | SealError) -> None:
+        """Attack: a holder sends something other than the record. Ask the others first from now on."""
+        log.error("%s gave something else than record %s: %s", source, record.hex(), error)
+        lie = CopyError(error.code, f"{source} gave something else than the record: {error}")
+        self._false_answers.setdefault(record, {})[source] = lie
+
+    def _size_bytes(self, record: bytes) -> int:
+        return self._vault.size_bytes(self._data_keys.get(record).blob)
+
+    async def _continue(self, record: bytes, held: _HeldRecord) -> FetchProgress:
+        arrival = self._arrivals.pop(record, None) or await self._start(record, held)
+        # Put it at the end. So the first arrival is the one that was requested least recently.
+        self._arrivals[record] = arrival
+        until, before_bytes = trio.current_time() + TURN_S, arrival.come_bytes
+        while not arrival.is_whole:
+            try:
+                chunk, arrival.source = await self._from_any(record, held, Chunk, arrival.come_bytes, arrival.source)
+            except CopyError as error:
+                if error.code == "custodian.unreachable" and arrival.come_bytes > before_bytes:
+                    # Report the progress, so that the caller asks again.
+                    break
+                raise
+            if not chunk.data or arrival.come_bytes + len(chunk.data) > arrival.size_bytes:
+                raise BlobChangedError("less or more than the content was sent")
+            await arrival.take(chunk)
+            if trio.current_time() >= until:
+                break
+        if arrival.is_whole:
+            await self._keep(record, arrival)
+        return FetchProgress(arrival.size_bytes, arrival.come_bytes)
+
+    async def _start(self, record: bytes, held: _HeldRecord) -> _Arrival:
+        await trio.sleep(BEGIN_EVERY_S)
+        details, first = await self._details(record, held)
+        await self.wholes.follow(held.entry.patient)
+        if acts_for(self._context.member, held.entry.custodian, self._context.state):
+            await in_thread(self._data_keys.forget_known, ALL_READ)
+        while True:
+            copied, source = await self._from_any(record, held, CopiedKey, first=first)
+            try:
+                data_key = self._opened(record, held.entry, copied)
+            except (BlobError, SealError) as error:
+                self._distrust(record, source, error)
+                continue
+            while len(self._arrivals) >= ARRIVALS_MAX:
+                self._drop(next(iter(self._arrivals)))
+            return await in_thread(self._new_arrival, record, held.entry, data_key, copied, details, source)
+
+    async def _details(self, record: bytes, held: _HeldRecord) -> tuple[int, str]:
+        """Ask for the details of a record. Also return which member answered."""
+        answer, source = await self._from_any(record, held, Chunk, DETAILS_OFFSET)
+        # An older release has no details. It treats the offset as one beyond the end, and answers with no data.
+        if not answer.data:
+            return 0, source
+        try:
+            return DETAILS.decode(answer.data), source
+        except DecodeError as error:
+            raise CopyError("record.changed", f"{source} sent malformed details: {error}") from None
+
+    def _new_arrival(
+        self, record: bytes, entry: RecordEntry, data_key: bytes, copied: CopiedKey, details: int, source: str
+    ) -> _Arrival:
+        before = None
+        with suppress(SealError):
+            before = self._data_keys.locate(record, entry.pointer, entry.commitment)
+        return _Arrival(self._vault, data_key, entry.commitment, copied, details, source, before)
+
+    def _opened(self, record: bytes, entry: RecordEntry, copied: CopiedKey) -> bytes:
+        # Attack: with a false day, consents for records of other years would permit reading the copy.
+        if copied.date and int(copied.date[:4]) != entry.year:
+            raise BlobChangedError("its day is not of the year that the ledger states")
+        meant = CopyFor(self._context.custodian.chain_id, record, self._context.member, entry.commitment)
+        return open_copied_key(self._context.custodian.encryption_secrets, copied.sealed_key, meant)
+
+    async def _keep(self, record: bytes, arrival: _Arrival) -> None:
+        await arrival.keep()
+        del self._arrivals[record]
+        self._false_answers.pop(record, None)
+        location = arrival.location
+        # Finish this even if the caller is cancelled. Otherwise a key of an erased record, or a damaged copy, may stay.
+        with trio.CancelScope(shield=True):
+            await in_thread(self._data_keys.keep, record, DataKey(arrival.data_key, location.blob, 0, location))
+            # If the patient has asked for the erasure meanwhile, or has taken the copy back, remove it again.
+            try:
+                self._held(record, self._context.member)
+                for listener in self.on_kept:
+                    listener(record)
+            except CopyError:
+                await in_thread(destroy, self._vault, self._data_keys, record)
+                raise
+            finally:
+                if arrival.before:
+                    await in_thread(self._vault.remove, arrival.before.blob)
+
+    def _drop(self, record: bytes) -> None:
+        if arrival := self._arrivals.pop(record, None):
+            arrival.abandon()
+
+    async def _from_any(
+        self, record: bytes, held: _HeldRecord, kind: type[T], offset: int | None = None, first: str = ""
+    ) -> tuple[T, str]:
+        """Ask one holder after the other, beginning with ``first``. Also return which one answered."""
+        request = CopyRequest(record, self._context.ledger.head.header.height, offset)
+        liars, errors = self._false_answers.get(record, {}), list[CopyError]()
+        for member in sorted(held.members, key=lambda member: member != first):
+            if member == self._context.member or member in liars:
+                continue
+            try:
+                answer = await self._ask(member, request)
+            except CopyError as error:
+                errors.append(error)
+                continue
+            if isinstance(answer, kind):
+                return answer, member
+            errors.append(CopyError("record.changed", f"{member} answered something else"))
+        if offset in (None, DETAILS_OFFSET) and liars:
+            raise next(iter(liars.values()))
+        # Report members that did not answer first, because they may send the record later.
+        silent = [error for error in errors if error.code == "custodian.unreachable"]
+        raise next(iter(silent or errors), CopyError("record.not_held", "no other member holds the record"))
+
+    async def _ask(self, member: str, request: CopyRequest) -> Chunk | CopiedKey:
+        try:
+            answer = await COPY_SERVICE.request(self._context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            raise CopyError("custodian.unreachable", f"{member} does not answer: {error}") from None
+        if isinstance(answer, PeerRefusal):
+            # Other codes are not about the record, and are temporary: a node that has just started sends nothing yet.
+            code = answer.code if answer.code.startswith("record.") else "custodian.unreachable"
+            raise CopyError(code, f"{member}: {answer.detail}")
+        return answer

@@ -1,0 +1,287 @@
+"""Erases records at this member: destroys their keys once the patient asks on the ledger, and confirms it there.
+
+This needs no operator. The ledger lists the requests that are still open, so the node finds them after a crash, after
+it has fetched a new ledger, and after months offline. If a law requires the member to keep a record, the node answers
+with that law.
+
+The same happens to a copy that the patient takes back, or that their consents no longer permit. But the node first
+asks the other holders whether they still have the record, because the patient has not asked to erase it.
+"""
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import NamedTuple, Protocol
+
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.keys.encryption import SealError
+from caretrace.protocol.consent import Exclude, Revoke
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.erasure_certificate import Holder
+from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, RetainRecord, TakeBackCopy
+from caretrace.protocol.transaction import calls_of, derived_id
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.records.held_records import Knowledge
+from node.hospital.records.search_index import erase_search_index
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, DiskMissingError, VaultUnreachableError
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import CONSENTS, RECORDS, RecordEntry, acts_for, all_names
+from node.ledger.contracts.policy import RecordFacts
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record import must_give_back
+from node.ledger.contracts.record_state import (
+    ERASURE_COUNTS,
+    is_owed,
+    keeping_members,
+    load_erasure_place,
+    load_holders,
+    own_holders,
+)
+
+LOOK_EVERY_S = 3600.0
+AGAIN_S = 30.0
+LIFETIME_S = 60
+RECORDS_PER_TURN = 100
+
+log = logging.getLogger("caretrace.custody")
+
+
+class Retention(NamedTuple):
+    """The law that requires this member to keep records, and for how many years after the year of the record.
+
+    0 years means that there is no such law.
+    """
+
+    basis: str
+    years: int
+
+    def until_s(self, record: RecordEntry) -> int:
+        """Return the time (seconds since 1970) until which a record must be kept."""
+        year = record.year or datetime.fromtimestamp(record.time_ms / 1000, UTC).year
+        return int(datetime(year + 1 + self.years, 1, 1, tzinfo=UTC).timestamp()) - 1
+
+
+class HeldCopies(Protocol):
+    """The copies at this member (``node.hospital.records.copies``)."""
+
+    async def abandon(self, record: bytes) -> None:
+        """Remove the part of a copy that is being fetched."""
+
+    async def may_be_last(self, record: bytes, silent: set[str]) -> bool:
+        """Tell whether no other holder confirms that it has the record. ``silent`` collects those that are offline."""
+
+
+def is_destroyed_at(state: StateReader, member: str, record: bytes) -> bool:
+    """Tell whether a member has confirmed on the ledger that it has destroyed a record."""
+    entry = RECORDS.get(state, record)
+    own = own_holders(state, load_holders(state, record, entry), member) if entry else ()
+    return bool(own) and all(each.destroyed_ms is not None for each in own)
+
+
+def destroy(vault: Vault, data_keys: DataKeys, record: bytes) -> None:
+    """Remove the ciphertext of a record, and overwrite and remove its key. It is no error if they are already gone.
+
+    Raises:
+        DiskMissingError: the disk of one of them is not mounted. The key still exists.
+        VaultFullError: the store's disk is full. Repeat the call.
+    """
+    vault.files.require()
+    with data_keys.store.together():
+        # The key goes last: while it is there, the next attempt can still find both.
+        with suppress(BlobNotFoundError, DataKeyDamagedError):
+            if not vault.is_row(blob := data_keys.get(record).blob):
+                data_keys.begin_erasure(record)
+            _remove_ciphertext(vault, record, blob)
+        data_keys.destroy(record)
+
+
+def _remove_ciphertext(vault: Vault, record: bytes, blob: bytes) -> None:
+    try:
+        vault.remove(blob)
+    except DiskMissingError:
+        raise
+    except VaultUnreachableError as error:
+        # The key is destroyed anyway: without it, nobody can read the ciphertext that stays in the vault.
+        log.warning("the ciphertext of record %s stays in the vault, and opens no more: %s", record.hex(), error)
+
+
+_REQUESTS = b""
+"""The key for all requests that the ledger lists. The other keys are patients with copies here."""
+
+
+class Erasures(Follower[bytes]):
+    """Carries out patients' requests to erase records, and confirms on the ledger that this member has done so."""
+
+    name = "erasures"
+    retry_s = AGAIN_S
+    # Consents also expire, corrections add labels, and a law keeps a record only for a time.
+    rescan_s = LOOK_EVERY_S
+    # A restored or new ledger may not have the newest requests and confirmations yet.
+    needs_current_ledger = True
+    ends_node = True
+
+    def __init__(
+        self, context: MemberContext, vault: Vault, data_keys: DataKeys, retention: Retention, copies: HeldCopies
+    ) -> None:
+        """Erase records from ``vault`` and ``data_keys``, unless ``retention`` requires to keep them.
+
+        While one of their disks is missing, nothing is erased or answered.
+        """
+        super().__init__(context)
+        self._custodian = context.custodian
+        self._ledger = context.ledger
+        self._vault = vault
+        self._data_keys = data_keys
+        self._retention = retention
+        self._held_copies = copies
+        # By record: when our submitted answer expires (seconds since 1970).
+        self._answered_until_s: dict[bytes, int] = {}
+        # By patient: the copies at this member.
+        self._copies: dict[bytes, set[bytes]] = {}
+        self._silent: set[str] = set()
+        self._reported_as_last: set[bytes] = set()
+        self.adopting: set[str] = set()
+        """Predecessors whose backups are not taken in yet. Their erasures wait, because the keys are still there."""
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Find requests to erase, new copies and ended permissions in a block."""
+        state = self._ledger.state
+        for transaction in calls_of(block.transactions, RequestErasure, TakeBackCopy, HoldRecord, Revoke, Exclude):
+            match call := transaction.arguments:
+                case RequestErasure() | TakeBackCopy():
+                    yield _REQUESTS
+                case HoldRecord() if transaction.body.payer == self._custodian.member:
+                    self._answered_until_s.pop(call.record, None)
+                    self.note_copy(call.record)
+                case Revoke() | Exclude() if self._copies:
+                    rule = CONSENTS.get(state, call.consent if isinstance(call, Revoke) else derived_id(transaction.id))
+                    if rule is not None and rule.patient in self._copies:
+                        yield rule.patient
+
+    @override
+    async def keys_due(self) -> Iterable[bytes]:
+        """Return the ledger's requests, and all patients of whom the store has a copy."""
+        for number, record in enumerate(await in_thread(self._data_keys.copies, reads_only=True)):
+            self.note_copy(record)
+            if number % RECORDS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
+        return (_REQUESTS, *self._copies)
+
+    def note_copy(self, record: bytes) -> None:
+        """Watch a record from now on, if this member has it as a copy."""
+        entry = RECORDS.get(self._ledger.state, record)
+        if entry is not None and not acts_for(self._custodian.member, entry.custodian, self._ledger.state):
+            self._copies.setdefault(entry.patient, set()).add(record)
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
+        """Erase and answer. A key is unfinished until the ledger shows all its answers."""
+        now_s = self._context.now_s()
+        self._silent = set()
+        self._answered_until_s = {
+            record: until_s for record, until_s in self._answered_until_s.items() if now_s <= until_s
+        }
+        return [key for key in keys if await (self._answer_all() if key == _REQUESTS else self._give_back_all(key))]
+
+    async def _give_back_all(self, patient: bytes) -> bool:
+        """Destroy the copies that a patient no longer permits. Return True if the ledger lacks an answer."""
+        records = tuple(self._copies.get(patient, ())) if version_in_force(self._ledger.state) >= 3 else ()
+        return any([await self._give_back(record) for record in records])
+
+    async def _give_back(self, record: bytes) -> bool:
+        member, entry = self._custodian.member, RECORDS.get(self._ledger.state, record)
+        assert entry is not None, "a copy is of a registered record"
+        known = await in_thread(self._known, record, reads_only=True)
+        mine, state = self._holder(record, entry), self._ledger.state
+        if mine is None or mine.destroyed_ms is not None:
+            self._copies[entry.patient].discard(record)
+            return False
+        time_s = self._ledger.head.header.time_ms // 1000
+        if is_owed(state, record, member) or not must_give_back(state, member, record, entry, time_s, known=known):
+            return False
+        return record in self._answered_until_s or await self._answer(record)
+
+    def _known(self, record: bytes) -> RecordFacts | None:
+        with suppress(SealError):
+            # A denial that only may mean the record's label shuts the copy to readers, but must not destroy it.
+            return replace(Knowledge(self._ledger.state, self._data_keys).kept(record).known, marks=())
+        return None
+
+    async def _answer_all(self) -> bool:
+        """Answer all requests to erase. Return True if the ledger does not show an answer yet."""
+        names = [name for name in all_names(self._custodian.member, self._ledger.state) if name not in self.adopting]
+        return any([await self._answer_list(name) for name in names])
+
+    async def _answer_list(self, member: str) -> bool:
+        is_waiting = False
+        # Go from the last to the first. If one is finished meanwhile, the last one takes its number, and was already
+        # seen.
+        for number in reversed(range(ERASURE_COUNTS.get(self._ledger.state, member))):
+            if number < ERASURE_COUNTS.get(self._ledger.state, member):
+                record = load_erasure_place(self._ledger.state, number, member)
+                is_waiting |= record in self._answered_until_s or await self._answer(record)
+            if number % RECORDS_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
+        return is_waiting
+
+    async def _answer(self, record: bytes) -> bool:
+        entry = RECORDS.get(self._ledger.state, record)
+        assert entry is not None, "a record to erase is registered"
+        mine, now_s = self._holder(record, entry), self._ledger.head.header.time_ms // 1000
+        if self._owes_only_a_second_copy(record, entry):
+            await self._submit_answer(DestroyedRecord(record))
+            return True
+        if mine is None or mine.destroyed_ms is not None or (mine.until_s is not None and now_s <= mine.until_s):
+            return False
+        await in_thread(self._require_disks)
+        until_s = self._retention.until_s(entry)
+        if self._retention.years and mine.basis is None and now_s <= until_s:
+            await self._submit_answer(RetainRecord(record, self._retention.basis, until_s))
+            return True
+        if not acts_for(self._custodian.member, entry.custodian, self._ledger.state):
+            await self._held_copies.abandon(record)
+            is_erased = load_holders(self._ledger.state, record, entry).requested_ms is not None
+            if not is_erased and await self._held_copies.may_be_last(record, self._silent):
+                if record not in self._reported_as_last:
+                    self._reported_as_last.add(record)
+                    log.warning("the copy of record %s stays until another holder confirms it has it", record.hex())
+                return True
+        await in_thread(erase_search_index, self._data_keys, entry.patient)
+        await in_thread(destroy, self._vault, self._data_keys, record)
+        log.info("record %s is erased here, as its patient wants", record.hex())
+        await self._submit_answer(DestroyedRecord(record))
+        return True
+
+    def _owes_only_a_second_copy(self, record: bytes, entry: RecordEntry) -> bool:
+        """Tell whether a merger has joined a copy that was taken back with one that stays. There is only one key."""
+        state, member = self._ledger.state, self._custodian.member
+        holders = load_holders(state, record, entry)
+        is_due = any(is_owed(state, record, each.member) for each in own_holders(state, holders, member))
+        return is_due and holders.requested_ms is None and member in keeping_members(state, record, holders)
+
+    def _holder(self, record: bytes, entry: RecordEntry) -> Holder | None:
+        """Return this member's entry. Of several after a merger, return the one that must keep the key longest."""
+        state = self._ledger.state
+        own = own_holders(state, load_holders(state, record, entry), self._custodian.member)
+        return max(own, key=lambda each: (each.destroyed_ms is None, each.until_s or 0), default=None)
+
+    def _require_disks(self) -> None:
+        self._vault.files.require()
+        self._data_keys.store.place.require_mounted()
+        self._data_keys.store.check()
+
+    async def _submit_answer(self, arguments: DestroyedRecord | RetainRecord) -> None:
+        until_s = self._context.now_s() + LIFETIME_S
+        answer = await self._context.send(arguments, until_s)
+        if isinstance(answer, bytes):
+            self._answered_until_s[arguments.record] = until_s
+        else:
+            log.warning("the answer to an erasure was not taken, and is given again: %s", answer.detail)

@@ -1,0 +1,69 @@
+"""Tries a reader's request before it is in a block, so that its custodian can serve it early."""
+
+from typing import NamedTuple
+
+from caretrace.protocol.access import RequestReads
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.genesis import Parameters
+from caretrace.protocol.transaction import Transaction, derived_id
+from node.hospital.member.context import MemberContext
+from node.ledger.contracts.entries import ACCESSES, PEOPLE, AccessEntry, Practitioner
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.registry import execute
+from node.ledger.contracts.rule import Call, ContractError, Overlay
+from node.ledger.execution.includable import AdmissionError, admit, check_method, check_payer
+
+
+class ExpectedPermits(NamedTuple):
+    """A request's id, the unserved permits that it gives by their ids, and the state after it."""
+
+    request: bytes
+    is_group: bool
+    permits: dict[bytes, AccessEntry]
+    draft: StateReader
+
+
+def expect_permits(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermits | None:
+    """Try a practitioner's signed request for records. Return None if it is refused, or is any other call.
+
+    Attack: a member sends invented requests, so that the custodian pays for servings that the ledger refuses.
+    """
+    try:
+        request = admit(envelope, context.custodian.chain_id, context.now_s(), verify=True)
+        check_method(request, state)
+        check_payer(request, state)
+    except AdmissionError:
+        return None
+    if not isinstance(asked := request.arguments, RequestReads):
+        return None
+    try:
+        is_committed = context.ledger.is_replay(request.id, request.body.not_after_s)
+        draft = state if is_committed else _state_after(context, state, request)
+    except ContractError:
+        return None
+    accesses = (derived_id(request.id, place) for place in range(len(asked.records)))
+    permits = {each: permit for each in accesses if (permit := ACCESSES.get(draft, each)) and not permit.served_height}
+    # Patients may have to wait for a conversation.
+    if not permits or not isinstance(PEOPLE.get(state, next(iter(permits.values())).requester), Practitioner):
+        return None
+    return ExpectedPermits(request.id, len(asked.records) > 1, permits, draft)
+
+
+def _state_after(context: MemberContext, state: StateReader, request: Transaction) -> StateReader:
+    header, body = context.ledger.head.header, request.body
+    call = Call(
+        tx_id=request.id,
+        signers=body.signers,
+        payer=body.payer,
+        method=body.method,
+        arguments=request.arguments,
+        height=header.height + 1,
+        time_ms=max(header.time_ms + 1, context.wall_ms()),
+        parameters=Parameters(),  # They only say how long the permit lives.
+        validators=context.ledger.validators,
+        chain_id=context.custodian.chain_id,
+        version=version_in_force(state),
+    )
+    draft = Overlay(state)
+    draft.apply(execute(call, state).writes)
+    return draft

@@ -1,0 +1,158 @@
+"""``vault verify``: opens every record as its reader would, and puts damaged ones back from a backup."""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+from caretrace.keys.encryption import BlobError, SealError
+from node.hospital.records.erasure import destroy
+from node.hospital.records.held_records import Damage, Findings, HeldRecords
+from node.hospital.records.lost_exclusions import content_digest
+from node.hospital.vault.errors import (
+    StoreMismatchError,
+    VaultError,
+    VaultFullError,
+    VaultKeepsError,
+    VaultUnreachableError,
+)
+from node.hospital.vault.folder import BlobFolder, Folder
+from node.hospital.vault.inventory import LOST_RECORDS, read_records
+from node.hospital.vault.marked_bucket import MarkedBucket
+from node.hospital.vault.rows import DATABASE, SCHEMA, SEGMENTS, unpack_rows
+from node.hospital.vault.store_files import STORE
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import RECORDS, RecordEntry
+from node.ledger.contracts.record_state import load_versions
+from storage.ledger import Ledger
+
+
+def find_damage(
+    held: HeldRecords, record: bytes, entry: RecordEntry, tell: Callable[[], None] = lambda: None
+) -> Damage | None:
+    """Read a whole record, and return what is wrong with it. ``tell`` is called for each piece.
+
+    Raises:
+        VaultFullError, VaultUnreachableError: that cannot be checked now.
+    """
+    tell()
+    try:
+        for _ in held.content(record, entry):
+            tell()
+    except (VaultFullError, VaultUnreachableError):
+        raise
+    except (BlobError, SealError, VaultError) as error:
+        return Damage(record, error.code, str(error))
+    return None
+
+
+class Inspection:
+    """Opens records as their readers would, and compares them with the ledger.
+
+    Attributes:
+        on_findings: gets the result of each run, in the thread of the run.
+    """
+
+    def __init__(self, held: HeldRecords, ledger: Ledger, vault: Vault, home: Path) -> None:
+        """Look at one member's custody."""
+        self._held = held
+        self._ledger = ledger
+        self._vault = vault
+        self._lost_file = home / LOST_RECORDS
+        self.on_findings: Callable[[Findings], None] = lambda _findings: None
+
+    def run(self, progress: Callable[[int, int], None], backup: Path | None = None, discards: bool = False) -> Findings:
+        """Open every record, in a thread of its own. ``progress`` gets the number of opened and of all records.
+
+        With ``backup``, the vault of a backup or an earlier vault folder, restore damaged and missing ones from there.
+        If it ``discards``, destroy the remains of those that were sent again or given up.
+
+        Raises:
+            VaultFullError, VaultUnreachableError: the inspection cannot continue now. Restored records stay.
+        """
+        records = list(self._held.after(None))
+        try:
+            if self._vault.store:
+                self._vault.store.check_database()
+            damaged = self._damaged(records, progress)
+            suspects = [each.record for each in damaged]
+        except StoreMismatchError:
+            if backup is None:
+                raise
+            damaged, suspects = [], records
+        if backup:
+            self._mend(backup, partial(progress, 0, len(records)))
+            damaged = self._damaged(suspects, progress, Vault(BlobFolder(Folder.of_others(backup))))
+        restored = tuple(sorted({*suspects} - {each.record for each in damaged}))
+        discarded = self._discard([each.record for each in damaged]) if discards else ()
+        losses = tuple(each for each in damaged if not self._held.has_returned(each.record))
+        findings = Findings(len(records), losses, restored, discarded)
+        self.on_findings(findings)
+        return findings
+
+    def _discard(self, damaged: list[bytes]) -> tuple[bytes, ...]:
+        """Destroy the keys and ciphertexts that nobody waits for, and that each backup would name as a loss."""
+        data_keys, given_up, unreadable = self._held.data_keys, read_records(self._lost_file), {*damaged}
+
+        def is_replaced(record: bytes) -> bool:
+            if not content_digest(data_keys, record):  # An equal length is too weak a reason to destroy a key.
+                return False
+            versions = load_versions(self._ledger.state, record)
+            later = versions[versions.index(record) + 1 :]
+            return self._held.has_returned(record) and not any(map(data_keys.has, unreadable.intersection(later)))
+
+        settled = tuple(each for each in damaged if data_keys.has(each) and (each in given_up or is_replaced(each)))
+        for record in settled:
+            destroy(self._vault, data_keys, record)
+        return settled
+
+    def _damaged(
+        self, records: list[bytes], progress: Callable[[int, int], None], source: Vault | None = None
+    ) -> list[Damage]:
+        damaged = []
+        for count, record in enumerate(records):
+            entry = RECORDS.get(self._ledger.state, record)
+            assert entry is not None, "a record's entry is never removed"
+            look = partial(find_damage, self._held, record, entry, partial(progress, count, len(records)))
+            damage = look()
+            if damage and source and self._put_back(record, entry, source):
+                damage = look()
+            damaged += [damage] if damage and self._must_keep(record) else []
+        return damaged
+
+    def _must_keep(self, record: bytes) -> bool:
+        return self._held.must_keep(record, self._ledger.head.header.time_ms // 1000)
+
+    def _mend(self, backup: Path, tell: Callable[[], None]) -> None:
+        """Put back the rows that a backup has, and accept the bucket that the settings name."""
+        if self._vault.store and self._vault.store.mend(_rows_in(backup, self._vault.store.place.database, tell)):
+            self._held.note_return()
+        if isinstance(self._vault.files, MarkedBucket):
+            self._vault.files.mark()
+
+    def _put_back(self, record: bytes, entry: RecordEntry, source: Vault) -> bool:
+        """Restore a record's ciphertext if the backup has it complete. Return whether it has."""
+        try:
+            blob, size_bytes = self._held.place(record, entry)
+            # First read all of it, so that an incomplete record never replaces a damaged one.
+            for _ in source.pieces(blob, size_bytes):
+                pass
+        except (SealError, VaultError):
+            return False
+        with suppress(VaultKeepsError):  # The damaged version is hidden, and removed when the record is erased.
+            self._vault.remove(blob)
+        self._held.note_return()
+        self._vault.copy_from(source, blob, size_bytes)
+        return True
+
+
+def _rows_in(backup: Path, own: Path, tell: Callable[[], None]) -> Iterator[tuple[int, bytes]]:
+    """Yield the encrypted rows in the vault of a backup, or in an earlier vault folder."""
+    for path in (backup / SEGMENTS).glob("[0-9a-f]" * 64):
+        tell()
+        yield from unpack_rows(path.read_bytes())
+    if (path := backup / STORE / DATABASE).exists() and path.resolve() != own.resolve():
+        with closing(SCHEMA.open_read_only(path, is_changing=False)) as database:
+            for row in database.execute("SELECT slot, sealed FROM items"):
+                tell()
+                yield row

@@ -1,0 +1,676 @@
+"""Corrects records that were mixed up: stored twice, merged, wrongly replaced, or filed for another patient."""
+
+import logging
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from itertools import pairwise
+from typing import Literal, NamedTuple
+
+import msgspec
+import trio
+from msgspec.structs import replace as changed
+
+from caretrace.answers.patient_names import MovedRecord, MoveProgress
+from caretrace.answers.record import UnreadableRecord
+from caretrace.keys.did import encode_did
+from caretrace.keys.encryption import BlobError, SealError
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.ids import DIGIT, IdKind
+from node.formats.analysis.identity_keys import RECORD_URN, Facts, facts_in
+from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, resource_in
+from node.formats.fhir.patient_matching import numbers_named
+from node.hospital.member.threads import in_thread
+from node.hospital.people.linked_charts import OtherFiles, has_exclusion
+from node.hospital.people.patient_index import Cause, RecordMove
+from node.hospital.records.classification import Topics, spread
+from node.hospital.records.filing import Filing, FilingParts, Storing, facts_with_names, show_person
+from node.hospital.records.filing_plan import (
+    FilingError,
+    KnownRecords,
+    Obstacle,
+    PatientFile,
+    Plan,
+    plan_links,
+    with_topics,
+)
+from node.hospital.records.held_records import Link, RecordLinks, denied_records
+from node.hospital.records.medicines import lacking_medicine, stored_json
+from node.hospital.records.record_identity import (
+    Decision,
+    Document,
+    How,
+    decide,
+    has_lasting_id,
+    may_be_outdated,
+    merges_in,
+    paired,
+)
+from node.hospital.records.uploads import About
+from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for
+from node.ledger.contracts.record_state import load_versions
+from node.ledger.views.rendering import chain
+
+log = logging.getLogger("caretrace.custody")
+
+
+# --- Doubles, replaced results and lost labels ------------------------------------------------------------------------
+# Earlier releases have made these. To find them, the node asks ``decide`` again about what is stored. The functions
+# that are not async block on the disk.
+
+
+_ROUNDS = (("merged", "replaced"), ("double", "erased", "moved"), ("labels",), ("outdated", "number"), ("medicine",))
+_SAME_RECORD = frozenset({"same", "older", "corrected", "withdrawn"})
+
+
+class Mixup(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that is wrong with a record.
+
+    Attributes:
+        kind: a ``double`` of the ``other`` record; ``replaced`` by a version that belongs to the ``other``; a record
+            that came back after the ``other`` was ``erased``; one that lacks ``labels`` or its ``medicine``; several
+            resources that were ``merged``; one that was ``moved`` to the ``other``, of another patient; one that may
+            be ``outdated``; or one that came by a ``number`` which identifies nobody.
+        is_sure: whether the node can correct it without a person's choice.
+        is_newer: whether the other record needs the newest version of this one.
+        version: for ``replaced``, the position of the last version that belongs to this record.
+    """
+
+    kind: Literal["double", "replaced", "erased", "labels", "merged", "medicine", "moved", "outdated", "number"]
+    record: str
+    other: str
+    why: str
+    is_sure: bool
+    is_newer: bool = False
+    version: int = -1
+    labels: tuple[str, ...] = ()
+
+
+def _find_mixups(file: PatientFile) -> list[Mixup]:
+    """Return what is wrong with a patient's records, in the order in which it must be corrected."""
+    replaced = [found for each in file.documents() if (found := _wrongly_replaced(file, each))]
+    doubles = [each for each in _find_doubles(file) if {each.record, each.other}.isdisjoint(_records(replaced))]
+    lacking = ((record, topics.all - file.topics(record).all) for record, topics in _right_topics(file).items())
+    why = "an earlier version, a part or a whole has more labels"
+    labels = [
+        Mixup(kind="labels", record=record, other="", why=why, is_sure=True, labels=(*sorted(more),))
+        for record, more in lacking
+        if more
+    ]
+    return [*replaced, *doubles, *labels]
+
+
+def _find_doubles(file: PatientFile) -> Iterator[Mixup]:
+    """Yield the records that an import of today would not have added beside an earlier one."""
+    earlier = set[str]()
+    for document in file.documents():
+        new = document.newest
+        known = [each for each in file.near(new) if each.record in earlier]
+        earlier.add(document.record)
+        decision = _decided(known, new) if known and not document.is_erased else Decision("different")
+        other = next((each for each in known if each.record == decision.record), None)
+        if other is None or (new.withdrawn and other.newest.withdrawn):
+            continue
+        # Equal entries may have lain side by side in a file, such as two doses on one day.
+        is_named = new.address.name == other.newest.address.name or bool(new.numbers & other.numbers)
+        if new.address.system and "" != new.address.name != other.newest.address.name != "":
+            continue  # The sender's ids win.
+        is_sure, is_old = decision.answer in _SAME_RECORD and is_named, not new.address.system
+        if decision.answer == "erased" and is_old:
+            yield Mixup(
+                kind="erased",
+                record=document.record,
+                other=other.record,
+                why="it came back after an erasure",
+                is_sure=False,
+            )
+        elif (is_sure and (is_old or decision.answer == "same")) or (is_old and decision.answer != "erased"):
+            why = decision.why or ("it is the same record" if is_named else "it says the same under another name")
+            yield Mixup(
+                kind="double",
+                record=document.record,
+                other=other.record,
+                why=why,
+                is_sure=is_sure,
+                is_newer=decision.answer not in ("same", "older"),
+            )
+
+
+def _find_merged(parts: FilingParts, file: PatientFile) -> Iterator[Mixup]:
+    """Yield the records in which one resource has replaced another, because the two share an identifier."""
+    for document in file.documents():
+        if not document.is_erased and (merges := merges_in(document)):
+            ids = [*file.versions(document.record)]
+            is_sure = all(_are_two(parts, *((ids[each], document.versions[each]) for each in pair)) for pair in merges)
+            why = "resources with different ids have replaced each other"
+            yield Mixup(kind="merged", record=document.record, other="", why=why, is_sure=is_sure)
+
+
+def _are_two(parts: FilingParts, *versions: tuple[bytes, Facts]) -> bool:
+    """Tell whether two versions cannot be messages about one thing. Their stored facts do not say enough."""
+    read = []
+    for version, facts in versions:
+        if (content := stored_json(parts.ledger, parts.held, version)) is None:
+            return False
+        now = facts_in(content, resource_in(content))
+        read.append(changed(facts, details=now.details, is_served=now.is_served))
+    before, after = read
+    is_other = before.details != after.details or before.stage == after.stage
+    return has_lasting_id(before) and has_lasting_id(after) and is_other and not after.corrects
+
+
+def _find_doubtful(known: KnownRecords, file: PatientFile) -> Iterator[Mixup]:
+    """Yield the records that only their source can settle: another patient has them too, or they may be outdated."""
+    for document in (each for each in file.documents() if not each.is_erased and not each.newest.withdrawn):
+        # Release 0.5.0 did not store the day of writing. Equal contents have the same one.
+        new = changed(document.newest, recorded=document.newest.recorded or "unknown")
+        elsewhere = [other for each in known.elsewhere(new) if (other := file.of_another_patient(each))]
+        if elsewhere and (moved := decide([], new, How(), elsewhere)).record:
+            why = "it came later for another patient"
+            yield Mixup(kind="moved", record=document.record, other=moved.record, why=why, is_sure=False)
+        elif may_be_outdated(document) and not merges_in(document):
+            why = "release 0.5.0 dropped a later delivery if it equalled an earlier version"
+            yield Mixup(kind="outdated", record=document.record, other="", why=why, is_sure=False)
+
+
+def _right_topics(file: PatientFile) -> dict[str, Topics]:
+    """Return the labels that each record must have. Earlier releases dropped ``genetics`` in corrections."""
+    own = {}
+    for document in file.documents():
+        if not document.is_erased:
+            topics = file.topics(document.record)
+            is_lost = file.was_genetic(document.record) and GENETICS not in file.denied(document.record)
+            own[document.record] = topics._replace(all=topics.all | {GENETICS}) if is_lost else topics
+    return spread(own, file)
+
+
+def _wrongly_replaced(file: PatientFile, document: Document) -> Mixup | None:
+    """Tell whether the newest version belongs to another result of the same order."""
+    new = document.newest
+    if new.address.system or document.is_erased:
+        return None
+    for count, (before, after) in enumerate(pairwise(document.versions), 1):
+        if not before.numbers & after.numbers or (after.address.name and after.address == before.address):
+            continue
+        if _decided([replace(document, versions=document.versions[:count])], new).answer in _SAME_RECORD:
+            return None
+        decision = _decided([each for each in file.near(new) if each.record != document.record], new)
+        is_sure = decision.answer in _SAME_RECORD
+        why = (
+            "its newest version belongs to another record" if is_sure else "its newest version is about something else"
+        )
+        is_newer = decision.answer in ("corrected", "withdrawn")
+        return Mixup(
+            kind="replaced",
+            record=document.record,
+            other=decision.record if is_sure else "",
+            why=why,
+            is_sure=is_sure,
+            is_newer=is_newer,
+            version=count - 1,
+        )
+    return None
+
+
+def _decided(known: list[Document], new: Facts) -> Decision:
+    (pairing,) = paired([new], [known])
+    return decide(known, new, How(pairing=pairing))
+
+
+def _records(mixups: list[Mixup]) -> set[str]:
+    return {record for each in mixups for record in (each.record, each.other)}
+
+
+class MixupReview:
+    """Finds and corrects the mixups among a patient's records."""
+
+    def __init__(self, parts: FilingParts) -> None:
+        """Review the records of a node's member."""
+        self._parts = parts
+        self._storing = Storing(parts)
+        self._filing = Filing(parts)
+
+    async def find(self, patient: bytes) -> list[Mixup]:
+        """Return a patient's mixups."""
+        return await in_thread(self._find, await self._file(patient))
+
+    def _find(self, file: PatientFile) -> list[Mixup]:
+        why = "it only refers to its medicine"
+        bare = [
+            Mixup(kind="medicine", record=each.record, other=lacking_medicine(file, each.record), why=why, is_sure=True)
+            for each in file.documents()
+            if self._filing.content_with_medicine(file, each.record)
+        ]
+        doubtful = _find_doubtful(self._parts.known, file)
+        return [*_find_merged(self._parts, file), *_find_mixups(file), *bare, *doubtful, *self._by_void_number(file)]
+
+    def _by_void_number(self, file: PatientFile) -> Iterator[Mixup]:
+        """Yield the records that named their patient only by numbers which others may have too."""
+        numbers, why = self._parts.patient_numbers, "it came by a number that does not identify a patient"
+        if not (void := numbers.digests(numbers.void_numbers(file.patient))):
+            return
+        deliveries = numbers.deliveries([version for each in file.stored.all_records() for version in file.ids(each)])
+        for document in (each for each in file.documents() if not each.is_erased and not each.newest.withdrawn):
+            came_by = deliveries.get(IdKind.RECORD.parse(document.record))
+            if came_by and came_by <= void:
+                yield Mixup(kind="number", record=document.record, other="", why=why, is_sure=False)
+
+    async def correct(
+        self, patient: bytes, joined: Iterable[bytes], split: Iterable[bytes], by: str
+    ) -> list[tuple[Mixup, bool]]:
+        """Correct the sure mixups, and those that the person ``by`` wants ``joined`` or ``split``.
+
+        Wait for the commits. Return each mixup, and whether it was corrected. Raises the same errors as
+        ``Storing.carry_out``.
+        """
+        doubles, merged = ({*map(self._parts.known.first_of, each)} for each in (joined, split))
+        confirmed, results = {"double": doubles, "moved": doubles, "merged": merged}, list[tuple[Mixup, bool]]()
+        async with self._parts.turns.wait(patient):
+            # Each kind of correction may reveal mixups of the next kind.
+            found = await self.find(patient)
+            for kinds in _ROUNDS:
+                count = sum(is_corrected for _, is_corrected in results)
+                for mixup in [each for each in found if each.kind in kinds]:
+                    is_wanted = mixup.is_sure or mixup.record in confirmed.get(mixup.kind, ())
+                    is_corrected = is_wanted and await self._correct(await self._file(patient), mixup)
+                    if is_corrected:
+                        log.warning("%s corrects %s: %s", show_person(by), mixup.record, mixup.why)
+                    results.append((mixup, is_corrected))
+                if sum(is_corrected for _, is_corrected in results) > count:
+                    found = await self.find(patient)
+        return results
+
+    async def _file(self, patient: bytes) -> PatientFile:
+        return await in_thread(PatientFile, self._parts.known, patient)
+
+    async def _correct(self, file: PatientFile, mixup: Mixup) -> bool:
+        """Return whether the ledger has registered the correction. The last step is the one that ends the mixup."""
+        count = len(file.ids(mixup.record))
+        if mixup.kind == "merged":
+            return await self._split(file, mixup.record)
+        if mixup.kind in ("medicine", "moved"):
+            await (
+                self._withdraw(file, mixup)
+                if mixup.kind == "moved"
+                else self._filing.name_medicine(file.patient, mixup.record)
+            )
+            await self._storing.newest(file, mixup.record)
+            return len(file.ids(mixup.record)) > count
+        if mixup.kind == "labels":
+            topics = (await in_thread(_right_topics, file))[mixup.record]
+            await self._storing.carry_out(Plan(file, topics={mixup.record: topics}))
+            return len(file.ids(mixup.record)) > count
+        *_, (version, known) = versions = [*file.versions(mixup.record).items()]
+        if not await self._pass_on(file, mixup, version):
+            return False
+        if mixup.kind == "replaced":
+            about, right = About(patient=file.patient, categories=()), versions[mixup.version][0]
+            await self._storing.register_again(file, mixup.record, about, content_of=right)
+        else:
+            about, joined = About(patient=file.patient, categories=(), withdraws=True), changed(known, is_joined=True)
+            await self._storing.register_again(file, mixup.record, about, known=joined)
+        await self._storing.newest(file, mixup.record)
+        return len(file.ids(mixup.record)) > count
+
+    async def _split(self, file: PatientFile, record: str) -> bool:
+        """Give each resource of a record its own record. The first one keeps the old record.
+
+        The record loses the facts of the others last, so it is found again after an interruption.
+        """
+        known, document = self._parts.known, await in_thread(file.document, record)
+        assert document is not None, "the mixup was found under the patient's turn"
+        versions, topics = file.versions(record), await in_thread(file.topics, record)
+        # A version that does not begin another resource belongs to the one before it.
+        beginnings, resources, name = {after for _, after in merges_in(document)}, dict[str, list[bytes]](), ""
+        for place, (version, facts) in enumerate(zip(versions, document.versions, strict=True)):
+            name = facts.address.name if place in beginnings or not place or facts.address.name in resources else name
+            resources.setdefault(name, []).append(version)
+        apart = {name: await in_thread(file.with_id, name, record) for name in resources}
+        own = resources.pop(next((name for name in resources if not apart[name]), next(iter(resources))))
+        for name, (*_, last) in resources.items():
+            if not apart[name] and not document.versions[[*versions].index(last)].withdrawn:
+                about = self._parts.deposits.completed(About(patient=file.patient, categories=(), amends=last))
+                about = with_topics(replace(about, amends=None), topics.all)
+                await self._storing.register_apart(last, versions[last], about, document.is_shut)
+        if own[-1] != [*versions][-1]:
+            count = len(file.ids(record))
+            await self._storing.register_again(
+                file, record, About(patient=file.patient, categories=()), content_of=own[-1]
+            )
+            await self._storing.newest(file, record)
+            if len(file.ids(record)) == count:
+                return False
+        for version in (each for others in resources.values() for each in others):
+            await in_thread(known.keep, version, changed(versions[version], facts=None))
+        return True
+
+    async def _withdraw(self, file: PatientFile, moved: Mixup) -> None:
+        """Withdraw a record that belongs to another patient, whose copy gets its labels."""
+        entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(moved.other))
+        assert entry is not None, "the mixup names a registered record"
+        right = await self._file(entry.patient)
+        own, other = await in_thread(file.topics, moved.record), await in_thread(right.topics, moved.other)
+        await self._storing.carry_out(Plan(right, topics={moved.other: other._replace(all=own.all | other.all)}))
+        await self._storing.withdraw_misfiled(file, moved.record, entry.patient)
+
+    async def _pass_on(self, file: PatientFile, mixup: Mixup, version: bytes) -> bool:
+        """Give the other record what it lacks of a version: its content if that is newer, its filing, and its names."""
+        count, known = len(file.ids(mixup.other)), self._parts.known
+        own, other = [await in_thread(file.topics, each) for each in (mixup.record, mixup.other)]
+        if mixup.kind == "double":
+            await self._link(file, mixup)
+        if is_changed := mixup.is_newer or not own.all <= other.all:
+            filed = replace(
+                self._parts.deposits.completed(About(patient=file.patient, categories=(), amends=version)),
+                amends=None,
+            )
+            content_of = version if mixup.is_newer else None
+            await self._storing.register_again(file, mixup.other, with_topics(filed, own.all), content_of=content_of)
+        await self._storing.newest(file, mixup.other)
+        if is_changed and len(file.ids(mixup.other)) == count:
+            return False
+        *_, (newest, kept) = file.versions(mixup.other).items()
+        copy = file.versions(mixup.record)[version].facts
+        if copy and mixup.kind == "double":
+            await in_thread(known.keep, newest, changed(kept, facts=facts_with_names(kept, copy)))
+        return True
+
+    async def _link(self, file: PatientFile, double: Mixup) -> None:
+        first, second = (IdKind.RECORD.parse(each) for each in (double.other, double.record))
+        await self._parts.wholes.link(file.patient, {first: [second]})
+
+
+async def link_old_records(parts: FilingParts) -> None:
+    """Give the records of earlier releases their facts, and shut parts and doubles out together. This runs once."""
+    await parts.known.read_old_records(partial(link_by_facts, parts.known, parts.wholes))
+
+
+async def link_by_facts(known: KnownRecords, wholes: RecordLinks, patient: bytes) -> None:
+    """Store the links between a patient's wholes and parts, and between doubles, as their facts show them."""
+
+    def find_links() -> set[Link]:
+        file = PatientFile(known, patient)
+        links = plan_links(file, [each.record for each in file.documents()])
+        links |= {(each.other, each.record) for each in _find_doubles(file) if each.is_sure}
+        return {(IdKind.RECORD.parse(whole), IdKind.RECORD.parse(part)) for whole, part in links}
+
+    await wholes.add(patient, await in_thread(find_links, reads_only=True))
+
+
+# --- Records of another patient ---------------------------------------------------------------------------------------
+# If a number was linked to the wrong patient, the records that came by it move with it. The link changes first, so that
+# new records reach the right patient. Each request then moves records for a while. What is left to do follows from the
+# trace of the link, so a request can be repeated after any interruption.
+
+
+PAGE_S = 2.0
+"""After this time, a request begins to move no further record."""
+_LINK = re.compile(f"{RECORD_URN}({IdKind.RECORD.prefix}{DIGIT}+)".encode())
+_UUID = re.compile(rb'"urn:uuid:([^"]+)"')
+_RECORDS_MAX = 1 << 40
+_UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
+_ONLY_THIS_RECORD = ("record.erased", "record.unclear", "record.too_large", "record.not_held")
+
+
+class MoveWish(msgspec.Struct, frozen=True, kw_only=True):
+    """The numbers to move.
+
+    Attributes:
+        only: leave the other numbers that came with them.
+        records: undecided records that move too; with ``all``, every one.
+        dry_run: only decide.
+    """
+
+    numbers: tuple[str, ...]
+    only: bool
+    records: tuple[str, ...]
+    all: bool
+    dry_run: bool
+
+
+class _MovePlan(NamedTuple):
+    """The records of wrong patients that move, and those of which the node cannot tell; the oldest first.
+
+    Each is given by its first version.
+    """
+
+    moving: list[bytes]
+    undecided: list[bytes]
+    kept_numbers: list[str]
+
+
+class NumberMover:
+    """Moves numbers to other patients. Only one move may run at a time."""
+
+    def __init__(self, parts: FilingParts) -> None:
+        """Move the numbers and records of a node's member."""
+        self._parts = parts
+        self._numbers = parts.patient_numbers
+        self._other_files = OtherFiles(parts.known.data_keys)
+        self._filing = Filing(parts)
+
+    async def move(self, wish: MoveWish, target: bytes, cause: Cause) -> MoveProgress:
+        """Give numbers to the patient ``target``, and move records for a while. Return what was done and what is left.
+
+        Raises the same errors as ``Filing.deliver``.
+        """
+        wrong = [number for number in wish.numbers if await self.owner(number) != target]
+        numbers = await in_thread(self._moving_numbers, wish, wrong, target)
+        plan = await in_thread(self._plan, wish, target, numbers)
+        ended = await in_thread(lambda: {*filter(self._has_ended, plan.moving)})
+        left = dict.fromkeys(each for each in plan.moving if each not in ended)
+        moved, refused = list[MovedRecord](), list[UnreadableRecord]()
+        if not wish.dry_run:
+            await in_thread(self._keep_exclusions, target, numbers)
+            await self._numbers.link(target, numbers, cause)
+            for record in ended:
+                await self._close(record, target)
+            end_s = trio.current_time() + PAGE_S
+            while left and (not moved or trio.current_time() < end_s):
+                record = await in_thread(self._take_next, left)
+                try:
+                    new = await self._move_record(record, target, wish.numbers)
+                    moved.append(MovedRecord(from_=IdKind.RECORD.id(record), to=IdKind.RECORD.id(new)))
+                except (FilingError, *_UNREADABLE) as error:
+                    if error.code not in _ONLY_THIS_RECORD and isinstance(error, FilingError):
+                        raise
+                    await self._close(record, target)
+                    refused.append(UnreadableRecord(record=IdKind.RECORD.id(record), code=error.code, why=str(error)))
+        return MoveProgress(
+            patient=encode_did(target),
+            numbers=numbers,
+            kept_numbers=plan.kept_numbers,
+            moved=moved,
+            refused=refused,
+            left=[IdKind.RECORD.id(record) for record in left],
+            undecided=[IdKind.RECORD.id(record) for record in plan.undecided],
+        )
+
+    async def owner(self, number: str) -> bytes:
+        """Return the patient who has a number.
+
+        Raises:
+            FilingError: nobody has it.
+        """
+        owner = await in_thread(self._numbers.owner, number)
+        if owner is None:
+            detail, hint = f"this member knows no patient by {number}", "write the number as SYSTEM|VALUE"
+            raise FilingError(Obstacle.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
+        return owner
+
+    def _moving_numbers(self, wish: MoveWish, wrong: Sequence[str], target: bytes) -> list[str]:
+        """Return the ``wrong`` numbers last. As long as they are wrong, a repeated request finds the others."""
+        sources = self._sources(wish.numbers, target) if wish.all and not wish.only else ()
+        numbers = [*(each for source in sources for each in self._numbers.renumberings(wish.numbers, source)), *wrong]
+        return [*self._numbers.companions(numbers, only_ids=wish.only), *numbers]
+
+    def _sources(self, numbers: Sequence[str], target: bytes) -> list[bytes]:
+        """Return the other files that have or had some numbers."""
+        former = {each.source for number in numbers for each in self._numbers.moves(number)}
+        return sorted(former.union(filter(None, map(self._numbers.owner, numbers))) - {target})
+
+    def _keep_exclusions(self, target: bytes, numbers: Sequence[str]) -> None:
+        """Let the exclusions of a file that loses these numbers apply to the target, if both may be one person's.
+
+        They are two people's if the file is frozen, or keeps another patient's number of the same system. The target
+        gets the file's namesakes in any case: nobody knows by which number's name a search has found them.
+        """
+        state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
+        for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
+            self._other_files.pass_on(state, source, target)
+            kept = {*self._numbers.numbers_of(source)} - {*numbers, *self._numbers.renumberings(numbers, source)}
+            if any(each.rpartition("|")[0] in systems for each in kept):
+                continue
+            linked, _ = self._other_files.linked(state, source)
+            if any(has_exclusion(state, each) for each in linked) and not self._parts.closures.freezes(source):
+                self._other_files.add_source(target, source)
+
+    def _keep_former_ids(self, target: bytes, old: bytes, new: bytes) -> None:
+        """Let an exclusion of single records find one that has moved, also several times."""
+        state, files = self._parts.ledger.state, self._other_files
+        moved, versions = files.relations(self._entry(old).patient).moved, load_versions(state, old)
+        for former in (old, *(earlier for later, earlier in moved if later in versions)):
+            patient = self._entry(former).patient
+            if patient in files.relations(target).possible_files and denied_records(state, patient):
+                files.add_source(target, patient, ((new, former),))
+
+    def _entry(self, version: bytes) -> RecordEntry:
+        entry = RECORDS.get(self._parts.ledger.state, version)
+        assert entry is not None, "the record is in its patient's list"
+        return entry
+
+    def _plan(self, wish: MoveWish, target: bytes, numbers: Sequence[str]) -> _MovePlan:
+        """Sort the records of everybody who had these numbers wrongly. ``numbers`` are about to move."""
+        known, plan = self._numbers, _MovePlan([], [], [])
+        for source in self._sources(wish.numbers, target):
+            gone = [each for each in known.numbers_of(target) if source in {m.source for m in known.moves(each)}]
+            kept = [each for each in known.numbers_of(source) if each not in numbers]
+            plan.kept_numbers.extend(kept)
+            wrong, own = known.digests({*gone, *numbers}), known.digests(kept)
+            # The renumbering itself may have been the mistake, so a person decides.
+            doubtful = wrong | known.digests(known.renumberings(wish.numbers, source))
+            for record, came_by in self._records_of(source).items():
+                if self._is_begun(record) or (came_by & wrong and not came_by & own):
+                    plan.moving.append(record)
+                elif came_by & doubtful or not came_by & own:
+                    plan.undecided.append(record)
+        named = {load_versions(self._parts.ledger.state, _named_record(each))[0] for each in wish.records}
+        chosen = {*plan.undecided} if wish.all else named
+        return plan._replace(
+            moving=[*plan.moving, *(each for each in plan.undecided if each in chosen)],
+            undecided=[each for each in plan.undecided if each not in chosen],
+        )
+
+    def _records_of(self, patient: bytes) -> dict[bytes, frozenset[str]]:
+        """Return the records that a file can lose, oldest first, with the digests of the numbers they came by."""
+        state, known = self._parts.ledger.state, self._parts.known
+        known.index_of(patient)
+        found = PEOPLE.get(state, patient)
+        newest = found.newest_record if isinstance(found, Patient) else None
+        listed = [record for record, _ in chain(newest, partial(RECORDS.get, state), _RECORDS_MAX)]
+        deliveries, records = self._numbers.deliveries(listed), {}
+        for record in reversed(listed):
+            versions = load_versions(state, record)
+            is_own = any(acts_for(known.member, self._entry(each).custodian, state) for each in versions)
+            if record == versions[0] and is_own and not (self._has_ended(record) and self._is_closed(versions)):
+                noted = frozenset[str]().union(*(deliveries.get(each, ()) for each in versions))
+                records[record] = noted or self._numbers.digests(self._numbers_in(versions[-1]))
+        return records
+
+    def _has_ended(self, record: bytes) -> bool:
+        """Tell whether a record is withdrawn or erased. It does not move, but a version of it may still open."""
+        known, newest = self._parts.known, load_versions(self._parts.ledger.state, record)[-1]
+        stored = known.find(newest)
+        is_withdrawn = bool(stored and stored.facts and stored.facts.withdrawn)
+        return known.is_erased(newest) or (is_withdrawn and not self._is_begun(record))
+
+    def _is_closed(self, versions: Sequence[bytes]) -> bool:
+        return self._parts.closures.is_misfiled(versions[-1]) or not any(map(self._parts.known.data_keys.has, versions))
+
+    async def _close(self, record: bytes, target: bytes) -> None:
+        """Close a record that stays in the wrong file. A backup or another holder may still have a lost one."""
+        versions = load_versions(self._parts.ledger.state, record)
+        await self._parts.closures.misfile(versions, len(versions), target)
+
+    def _numbers_in(self, version: bytes) -> list[str]:
+        """Return the numbers that a record names. Earlier releases did not store by which number a record came."""
+        with suppress(FilingError, *_UNREADABLE):
+            content = self._content(version)
+            if resource := resource_in(content):
+                return [
+                    *numbers_named(resource),
+                    *(f"|{each.decode(errors='replace')}" for each in _UUID.findall(content)),
+                ]
+        return []
+
+    def _is_begun(self, record: bytes) -> bool:
+        move = self._numbers.record_move(record)
+        return move is not None and not move.result
+
+    def _take_next(self, left: dict[bytes, None]) -> bytes:
+        """Remove the next record and return it. A record waits for those that it refers to, to get their new ids."""
+        record, seen = next(iter(left)), set[bytes]()
+        with suppress(FilingError, *_UNREADABLE):
+            while record not in seen:
+                seen.add(record)
+                linked = map(self._first_version, _LINK.findall(self._content(self._moving_version(record))))
+                record = next((each for each in linked if each in left and each not in seen), record)
+        del left[record]
+        return record
+
+    async def _move_record(self, record: bytes, target: bytes, numbers: Sequence[str]) -> bytes:
+        """Add a record to the right patient and withdraw it, and return its new id."""
+        version = await in_thread(self._moving_version, record)
+        content = await in_thread(self._rewritten, version, target)
+        await in_thread(self._numbers.keep_record_move, record, RecordMove(version))
+        made = (await self._filing.move(version, target, content)).deposited
+        assert made is not None, "the filing refuses a record that it does not add"
+        await in_thread(self._keep_former_ids, target, record, made.record)
+        await self._numbers.note_delivery([made.record], numbers)
+        await in_thread(self._numbers.keep_record_move, record, RecordMove(version, made.record))
+        return made.record
+
+    def _moving_version(self, record: bytes) -> bytes:
+        """Return the newest version, or the one that an interrupted request was moving when it withdrew it."""
+        move, newest = self._numbers.record_move(record), load_versions(self._parts.ledger.state, record)[-1]
+        stored = self._parts.known.find(newest)
+        return move.version if move and stored and stored.facts and stored.facts.withdrawn else newest
+
+    def _rewritten(self, version: bytes, target: bytes) -> bytes:
+        """Return a content that names the right patient, and the new ids of the moved records that it refers to."""
+
+        def moved(link: re.Match[bytes]) -> bytes:
+            move = self._numbers.record_move(self._first_version(link[1]))
+            return (RECORD_URN + IdKind.RECORD.id(move.result)).encode() if move and move.result else link[0]
+
+        content, entry = self._content(version), RECORDS.get(self._parts.ledger.state, version)
+        if entry is None or not may_be_json(content[:64]):
+            return content
+        return _LINK.sub(moved, content).replace(encode_did(entry.patient).encode(), encode_did(target).encode())
+
+    def _first_version(self, record_id: bytes) -> bytes:
+        with suppress(DecodeError):
+            return load_versions(self._parts.ledger.state, IdKind.RECORD.parse(record_id.decode()))[0]
+        return b""
+
+    def _content(self, version: bytes) -> bytes:
+        entry, held, stored = self._entry(version), self._parts.held, self._parts.known.find(version)
+        if stored is None or stored.facts is None:
+            detail = "its newest version is lost, or is another hospital's; add it to the right patient again"
+            raise FilingError(Obstacle.UNKNOWN, "record.not_held", detail)
+        if held.place(version, entry)[1] > RESOURCE_BYTES_MAX:
+            detail = "it is too large to be moved; add its file to the right patient, and withdraw it"
+            raise FilingError(Obstacle.TOO_LARGE, "record.too_large", detail)
+        return b"".join(held.content(version, entry))
+
+
+def _named_record(text: str) -> bytes:
+    try:
+        return IdKind.RECORD.parse(text)
+    except DecodeError as error:
+        raise FilingError(Obstacle.INVALID, error.code, str(error), field="records") from None

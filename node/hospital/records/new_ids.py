@@ -1,0 +1,28 @@
+"""Copies what a member has stored about accepted records to their new ids, when they have to be filed again."""
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from caretrace.protocol.ids import IdKind
+from node.hospital.member.threads import in_thread
+from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.held_records import RecordLinks, load_links
+from node.hospital.records.uploads import copy_withdrawal
+
+
+async def copy_to_new_ids(
+    known: KnownRecords, links: RecordLinks, patient: bytes, new_ids: Mapping[bytes, bytes]
+) -> None:
+    """Copy facts, withdrawals and links. Without the links, an exclusion of a record would not cover its parts."""
+    await in_thread(_copy_facts, known, new_ids)
+    stored = await in_thread(load_links, known.data_keys, patient)
+    await links.add(patient, {(new_ids.get(whole, whole), new_ids.get(part, part)) for whole, part in stored.all})
+
+
+def _copy_facts(known: KnownRecords, new_ids: Mapping[bytes, bytes]) -> None:
+    for old, new in new_ids.items():
+        copy_withdrawal(known.data_keys, old, new)
+        if facts := known.find(old):
+            is_first = facts.first == IdKind.RECORD.id(old)
+            known.keep_new(new, replace(facts, first=IdKind.RECORD.id(new)) if is_first else facts)

@@ -1,0 +1,73 @@
+"""Compares the patient of a file with the patient for whom it is added, also in the documents that lie in it."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from node.formats.analysis.contents import contents_of
+from node.formats.fhir.patient_matching import Name, Traits, numbers_named, numbers_of, patients_in, traits_of
+from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers
+
+# Only a known name or birth date can differ from one that nobody has.
+_NOBODYS_NAME, _NOBODYS_BIRTH = Name(frozenset({"?"}), frozenset({"?"})), ("unknown",)
+
+
+async def is_about_another(numbers: PatientNumbers, patient: bytes, resource: dict[str, Any]) -> bool:
+    """Tell whether a stored resource, or a document in it, is about somebody other than its patient."""
+    documents = (await in_thread(contents_of, resource, reads_only=True)).documents
+    for named in {numbers_named(each) for each in (resource, *documents)}:
+        if await numbers.compare(patient, named) == "another":
+            return True
+    return bool(await stranger_in(numbers, patient, documents))
+
+
+async def stranger_in(numbers: PatientNumbers, patient: bytes, documents: Iterable[dict[str, Any]]) -> str:
+    """Say why documents are about somebody else, if their numbers are unfamiliar; empty if nothing shows that.
+
+    HL7 version 2 and DICOM seldom name the system of a number as FHIR does. So names and birth dates are compared with
+    all that the hospital knows of the patient, and a number is also tried in the hospital's and the patient's systems.
+    """
+    people = {repr(each): each for document in documents for each in _subjects(document)}
+    if not people:
+        return ""
+    own, seen = await in_thread(numbers.numbers_of, patient, reads_only=True), Traits()
+    systems = {"", DESK_SYSTEM, *numbers.named_systems, *(each.rpartition("|")[0] for each in own)}
+    for person in people.values():
+        traits = traits_of([person])
+        if differences := await numbers.differences(patient, own, traits):
+            return f"this hospital knows the patient with another {' and '.join(differences)} than the document has"
+        if seen.differences(traits):
+            return "the file has documents about different people"
+        seen = seen.joined(traits)
+        # A URI has a colon. Any other name of a system is a local one.
+        values = [value for system, value in numbers_of(person) if ":" not in system]
+        tried = [f"{system}|{value}" for system in systems for value in values]
+        is_anothers = bool(tried) and {*tried}.isdisjoint(own) and await numbers.compare(patient, tried) == "another"
+        if is_anothers and not await _is_confirmed(numbers, patient, own, traits):
+            return "this hospital knows another patient by the number in the document"
+    return ""
+
+
+async def _is_confirmed(numbers: PatientNumbers, patient: bytes, own: list[str], traits: Traits) -> bool:
+    """Tell whether a birth date that fits was really compared. Then a number may be another hospital's."""
+    return bool(traits.births) and bool(await numbers.differences(patient, own, Traits(births=(_NOBODYS_BIRTH,))))
+
+
+async def has_uncompared(numbers: PatientNumbers, patient: bytes, documents: Iterable[dict[str, Any]]) -> bool:
+    """Tell whether documents name a person, but by no number, name or birth date that the hospital can compare."""
+    people = {repr(each): each for document in documents for each in _subjects(document)}
+    own = await in_thread(numbers.numbers_of, patient, reads_only=True) if people else []
+    for person in people.values():
+        traits, values = traits_of([person]), {value for _, value in numbers_of(person)}
+        if not (values or traits.names or traits.births) or any(each.rpartition("|")[2] in values for each in own):
+            continue
+        probe = Traits((_NOBODYS_NAME,) if traits.names else (), (_NOBODYS_BIRTH,) if traits.births else ())
+        if not await numbers.differences(patient, own, probe):
+            return True
+    return False
+
+
+def _subjects(document: dict[str, Any]) -> Iterable[dict[str, Any]]:
+    """Return the Patients that a document is about. Other resources may contain a mother or a donor."""
+    is_converted = document.get("subject") == {"reference": "#patient"}
+    return patients_in(document) if is_converted or document.get("resourceType") in ("Bundle", "Patient") else ()

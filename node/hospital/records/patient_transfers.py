@@ -1,0 +1,55 @@
+"""Fetches the label key and the key boxes of patients who have chosen this hospital.
+
+The node fetches them from the earlier hospital at once, because that hospital may leave the network later.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+
+from typing_extensions import override
+
+from caretrace.protocol.people import PatientMoved
+from node.hospital.member.context import MemberContext
+from node.hospital.member.patient_worker import PatientFollower
+from node.hospital.member.workers import CommittedBlock
+from node.hospital.people.key_backups import RETRY_S, KeyBoxes
+from node.hospital.records.labels import LabelKeyError, Labels
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import VaultError
+
+log = logging.getLogger("caretrace.custody")
+
+
+class Newcomers(PatientFollower):
+    """The patients who have chosen this hospital, and whose label key or key boxes have not arrived."""
+
+    name = "new_patients"
+    stored_as = b"new patients with missing keys"
+    retry_s = RETRY_S
+
+    def __init__(self, context: MemberContext, data_keys: DataKeys, labels: Labels, key_boxes: KeyBoxes) -> None:
+        """Use a node's parts. Nothing is fetched before ``run``."""
+        super().__init__(context, data_keys)
+        self._labels = labels
+        self._key_boxes = key_boxes
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the patients who have chosen this hospital in a block."""
+        for call, event in block.events("identity.choose_member"):
+            if isinstance(event, PatientMoved) and call.body.payer == self._context.member:
+                yield event.patient
+
+    @override
+    async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
+        """Fetch the keys of these patients."""
+        return [patient for patient in patients if not await self._fetch(patient)]
+
+    async def _fetch(self, patient: bytes) -> bool:
+        try:
+            has_boxes = await self._key_boxes.take_over(patient)
+            await self._labels.take_over(patient)
+        except (LabelKeyError, VaultError) as error:
+            log.warning("the keys of new patient %s have not arrived: %s", patient.hex(), error)
+            return False
+        return has_boxes

@@ -1,0 +1,538 @@
+"""Searches a patient's list of records, and notes each look on the ledger (docs/spec/records.md, Searches).
+
+The ledger knows only categories and years. The custodian also tells a record's FHIR type and dates, but only of records
+that the reader may read, and only after the ledger shows that they have looked at the list. It tells no codes: a
+search by code opens the records, so that each one is in the patient's trail. A record of another type is in the answer
+if it may hold facts of the wanted type, so that the reader learns what was not searched.
+
+For a chart, it tells on the same terms which records are paperwork, and which have lasting facts.
+"""
+
+import heapq
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import cache, partial
+from itertools import chain as joined
+from itertools import islice
+from typing import Annotated, NamedTuple
+
+import msgspec
+import trio
+
+from caretrace.keys.encryption import BlobError, SealError
+from caretrace.protocol.access import NoteListing
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.ids import IdKind
+from node.formats.analysis.search_fields import SearchFacts
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.relevance import Relevance
+from node.formats.fhir.search import (
+    ADDED,
+    DATES,
+    DOCUMENT,
+    LETTERS,
+    Timing,
+    may_be_filed_so,
+)
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.records.held_records import HeldRecords
+from node.hospital.records.release_policy import DENIED, MISFILED, SILENT, Clearance
+from node.hospital.records.search_index import Line, SearchIndex
+from node.hospital.vault.errors import VaultError, VaultUnreachableError
+from node.hospital.vault.lru_cache import Recent
+from node.ledger.contracts.access import is_noted
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBERS,
+    PEOPLE,
+    RECORDS,
+    Patient,
+    Practitioner,
+    RecordEntry,
+    acts_for,
+    all_names,
+    present_name,
+)
+from node.ledger.contracts.policy import RecordFacts
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
+from node.ledger.contracts.signers import validity
+from node.ledger.views.access import Treatment
+from node.ledger.views.rendering import show_time_ms
+from storage.ledger import Ledger
+
+log = logging.getLogger("caretrace.custody")
+
+
+# --- Messages between nodes -------------------------------------------------------------------------------------------
+
+
+FOUND_MAX = 1024
+_Name = Annotated[str, msgspec.Meta(max_length=64)]
+_Value = Annotated[str, msgspec.Meta(max_length=1024)]
+_Position = Annotated[int, msgspec.Meta(gt=-(1 << 62), lt=1 << 62)]
+
+
+class SearchRequest(Value, frozen=True, kw_only=True):
+    """Asks for the first ``limit`` records that a reader may read, behind the position and the record in ``after``.
+
+    ``kind`` is a FHIR type; ``category``, ``dates`` and ``order`` are as in a FHIR search. ``records`` restricts it.
+    """
+
+    patient: Bytes32
+    reader: Bytes32
+    height: Uint
+    kind: _Name
+    category: _Value
+    records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+    dates: Annotated[tuple[tuple[_Value, _Value], ...], msgspec.Meta(max_length=16)]
+    order: _Name
+    after: tuple[_Position, Bytes32] | None
+    limit: Annotated[int, msgspec.Meta(ge=1, le=FOUND_MAX)]
+
+
+class Match(Value, frozen=True):
+    """A record's position in a search, and its FHIR type: empty if it is no resource, None if that is not known."""
+
+    position: _Position
+    record: Bytes32
+    kind: _Name | None
+
+
+SEARCH_ANSWER: Form[tuple[Match, ...] | None] = Form(tuple[Match, ...] | None, FOUND_MAX * 128)
+
+
+class RelevanceRequest(Value, frozen=True):
+    """Asks for the relevance of some records that a reader may read."""
+
+    patient: Bytes32
+    reader: Bytes32
+    height: Uint
+    records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+
+
+_Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
+
+
+# --- Searches ---------------------------------------------------------------------------------------------------------
+
+
+REQUEST_TIMEOUT_S = 10.0
+SEARCH_SERVICE: PeerService[SearchRequest, tuple[Match, ...] | None] = PeerService(
+    "custody.search", Form(SearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
+)
+RELEVANCE_SERVICE: PeerService[RelevanceRequest, _Relevances] = PeerService(
+    "custody.relevance",
+    Form(RelevanceRequest, 64 * 1024),
+    Form(_Relevances, FOUND_MAX * 64),
+    REQUEST_TIMEOUT_S / 2,  # In an emergency, the medicines wait for the answer.
+    lambda _: None,
+)
+FIRST = -(1 << 50)
+"""The position of a letter that may hold facts of the wanted type, so that the first page names it."""
+CURSORS_MAX = 32
+"""So many searches can go on where their last page has stopped."""
+
+_Knowledge = Callable[[bytes], RecordFacts | None]
+
+
+class Selection(NamedTuple):
+    """The first records of a search. ``unsorted`` are all whose position only their content can tell."""
+
+    found: list[Match]
+    unsorted: list[Match]
+
+
+class _Waiting(NamedTuple):
+    """A record that may match, and the lowest position that it can have. ``found`` is set once that is exact."""
+
+    position: int
+    name: str
+    line: Line
+    found: Match | None = None
+
+
+class _Cursor(NamedTuple):
+    """Those of ``lines`` that may come behind a rank, as a heap. It has no decision about a reader's rights."""
+
+    lines: Sequence[Line]
+    after: tuple[int, str] | None
+    waiting: list[_Waiting]
+
+
+class Catalogue:
+    """Selects and sorts a patient's records for a practitioner, here and at the other custodians.
+
+    Attributes:
+        index: the types and dates of the records. A node runs it as a follower.
+    """
+
+    def __init__(self, context: MemberContext, held: HeldRecords, clearance: Clearance) -> None:
+        """Search the records in ``held``."""
+        self._context = context
+        self._held = held
+        self._clearance = clearance
+        self.index = SearchIndex(context, held)
+        self._cursors = Recent[SearchRequest, _Cursor](CURSORS_MAX)
+
+    async def select(self, request: SearchRequest) -> Selection:
+        """Ask all custodians of a patient, and merge their answers.
+
+        If one does not answer, or runs a release that cannot, this node selects its records by what the ledger knows.
+
+        Raises:
+            FhirError: a date of the request is not valid.
+        """
+        timing, selection = Timing(request.kind, request.dates, request.order), Selection([], [])
+
+        async def ask(member: str) -> None:
+            if member == self._context.member:
+                answer = await self._of_own(request, timing)
+            else:
+                answer = await self._of_peer(member, request)
+            if answer is None:
+                guessed = await in_thread(self._by_ledger, member, request, timing, reads_only=True)
+                (selection.found if timing.sorted_by == ADDED else selection.unsorted).extend(guessed)
+            selection.found.extend(answer or ())
+
+        state = self._context.state
+        async with trio.open_nursery() as nursery:
+            for member in {present_name(name, state) for name in CUSTODIANS.get(state, request.patient)}:
+                nursery.start_soon(ask, member)
+        return Selection(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
+
+    async def _of_own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
+        found = await in_thread(self._own, request, timing, reads_only=True)
+        self.index.want(request.patient)
+        return found
+
+    async def _of_peer(self, member: str, request: SearchRequest) -> list[Match] | None:
+        answer = await SEARCH_SERVICE.ask(self._context.peers, member, request)
+        if answer is None:
+            return None
+        # Attack: a custodian names records of another patient, which the reader would take for this patient's.
+        entries = ((each, RECORDS.get(self._context.state, each.record)) for each in answer)
+        names = all_names(member, self._context.state)
+        return [
+            each
+            for each, entry in entries
+            if entry and entry.patient == request.patient and entry.custodian in names and _is_after(each, request)
+        ]
+
+    @SEARCH_SERVICE.handler
+    async def on_request(self, peer: str, request: SearchRequest) -> tuple[Match, ...] | None:
+        """Answer the member whose practitioner searches. Answer None if this node cannot tell."""
+        try:
+            timing = Timing(request.kind, request.dates, request.order)
+        except FhirError as error:
+            log.warning("%s sent a malformed search: %s", peer, error)
+            return None
+        if request.kind not in DATES or not await self._is_readers_member(peer, request):
+            return None
+        found = await self._of_own(request, timing)
+        # Attack: a member learns the dates of records, and the patient's trail does not show that anybody has looked.
+        return tuple(found) if found is not None and await self._is_noted(request) else None
+
+    async def relevances(self, request: RelevanceRequest) -> dict[bytes, Relevance]:
+        """Ask the custodians of some records. Those of a custodian that does not answer have no relevance."""
+        state, found = self._context.state, dict[bytes, Relevance]()
+        by_member = defaultdict[str, list[bytes]](list)
+        for record in request.records:
+            by_member[present_name(self._entry(record).custodian, state)].append(record)
+
+        async def ask(member: str) -> None:
+            its = msgspec.structs.replace(request, records=tuple(by_member[member]))
+            if member == self._context.member:
+                answer = await in_thread(self._own_relevances, its, reads_only=True)
+            else:
+                answer = await RELEVANCE_SERVICE.ask(self._context.peers, member, its)
+            # Attack: a custodian keeps the records of another hospital out of the chart.
+            told = dict(answer or ())
+            found.update({record: told[record] for record in its.records if record in told})
+
+        async with trio.open_nursery() as nursery:
+            for member in by_member:
+                nursery.start_soon(ask, member)
+        return found
+
+    @RELEVANCE_SERVICE.handler
+    async def on_relevance_request(self, peer: str, request: RelevanceRequest) -> _Relevances:
+        """Answer the member whose practitioner opens a chart. Answer None if this node cannot tell."""
+        if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
+            return None
+        return await in_thread(self._own_relevances, request, reads_only=True)
+
+    def _own_relevances(self, request: RelevanceRequest) -> _Relevances:
+        """Return the relevance of this member's records; None if it cannot open them now. This blocks on the vault."""
+        named, names = frozenset(request.records), all_names(self._context.member, self._context.state)
+        lines = self.index.lines_of(request.patient)
+        is_offered, known = self._offer(request), self._held.knowledge().known
+        try:
+            return tuple(
+                (line.record, facts.relevance)
+                for line in lines
+                if line.record in named and line.custodian in names
+                if (facts := line.facts or (is_offered(line.record, lambda _: None) and self._facts(line)))
+                if facts.relevance and is_offered(line.record, known)
+            )
+        except (SealError, VaultUnreachableError) as error:
+            log.error("records cannot be chosen for a chart: %s", error)
+            return None
+
+    async def _is_readers_member(self, peer: str, request: SearchRequest | RelevanceRequest) -> bool:
+        is_ready = await self._context.catch_up(request.height)
+        reader = PEOPLE.get(self._context.state, request.reader)
+        return is_ready and reader is not None and acts_for(peer, reader.member, self._context.state)
+
+    async def _is_noted(self, request: SearchRequest | RelevanceRequest) -> bool:
+        """Wait until the ledger says that the reader has looked at the patient's list today."""
+        return await wait_until_noted(
+            self._context.ledger,
+            request.patient,
+            request.reader,
+            self._context.wall_ms,
+            self._context.catch_up,
+            REQUEST_TIMEOUT_S / 2,
+        )
+
+    def _own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
+        """Return this member's first records; None if it cannot open them now. This blocks on the vault."""
+        try:
+            found = self._in_order(request, timing)
+            last = found[-1].position if len(found) == request.limit else None
+            return heapq.nsmallest(request.limit, joined(found, self._withheld(request, timing, last)), _rank)
+        except (SealError, VaultUnreachableError) as error:
+            log.error("records cannot be sorted for a search: %s", error)
+            return None
+
+    def _withheld(self, request: SearchRequest, timing: Timing, last: int | None) -> Iterator[Match]:
+        """Yield the records up to the position ``last`` that may match, and whose refusal the reader must learn of.
+
+        It tells only their years, and that a letter may hold the wanted type.
+        """
+        knowledge = self._held.knowledge()
+        if not (self._clearance.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
+            return
+        refusal, names = self._refusals(request), all_names(self._context.member, self._context.state)
+        after = _after(request)
+        for line in self.index.lines_of(request.patient):
+            is_wanted = line.custodian in names and (not request.records or line.record in request.records)
+            is_filed_so = may_be_filed_so(line.categories, request.kind, request.category)
+            if not is_wanted or (not is_filed_so and LETTERS.isdisjoint(line.categories)):
+                continue
+            position = timing.earliest_position(line.added_ms, line.years)
+            if position is None or (after and (position, line.name) <= after) or (last is not None and position > last):
+                continue
+            if refusal(line.record, knowledge.known) in ("", *SILENT):
+                continue
+            if is_filed_so or (facts := self._facts(line)) is None or request.kind in facts.unsearched:
+                # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
+                yield Match(position, line.record, request.kind)
+
+    def _in_order(self, request: SearchRequest, timing: Timing) -> list[Match]:
+        """Return this member's first records in order. Look at each only when its years and days let it be next."""
+        is_offered, known, after = self._offer(request), self._held.knowledge().known, _after(request)
+        search = msgspec.structs.replace(request, height=0, after=None, limit=1)
+        lines, cursor = self.index.lines_of(request.patient), self._cursors.take(search)
+        if cursor and after and cursor.lines is lines and (cursor.after is None or cursor.after <= after):
+            waiting = cursor.waiting
+        else:
+            waiting = list(self._unopened(self._context.member, lines, request, timing, with_letters=True))
+            heapq.heapify(waiting)
+        found, kept = list[Match](), list[_Waiting]()
+        while waiting and len(found) < request.limit:
+            each = heapq.heappop(waiting)
+            if each.found is None:
+                line = each.line
+                if not (line.facts or _needs_days(line, timing) or is_offered(line.record, lambda _: None)):
+                    kept.append(each)
+                elif closer := self._closer(line, request.kind, timing):
+                    heapq.heappush(waiting, closer)
+            elif after is None or (each.position, each.name) > after:
+                # Other custodians' records may fill this page, so the next one can begin with any of these.
+                kept.append(each)
+                found += [each.found] if is_offered(each.line.record, known) else []
+        if len(found) == request.limit and not request.records:
+            for each in kept:
+                heapq.heappush(waiting, each)
+            self._cursors.put(search, _Cursor(lines, after, waiting))
+        return found
+
+    def _closer(self, line: Line, kind: str, timing: Timing) -> _Waiting | None:
+        """Return a record with a more exact position; None if it does not match."""
+        if _needs_days(line, timing):
+            self.index.read_days(line)
+            lowest = _lowest_position(line, kind, timing)
+            return None if lowest is None else _Waiting(lowest, line.name, line)
+        facts = self._facts(line)
+        if (position := _position(line, facts, kind, timing)) is None:
+            return None
+        return _Waiting(position, line.name, line, Match(position, line.record, facts.kind if facts else None))
+
+    def _by_ledger(self, member: str, request: SearchRequest, timing: Timing) -> list[Match]:
+        """Return the records of a member that may match, by what the ledger knows."""
+        refusal, known = self._refusals(request), self._held.knowledge().known
+        unopened = self._unopened(member, self.index.lines_of(request.patient), request, timing)
+        found = (Match(each.position, each.line.record, None) for each in sorted(unopened))
+        if timing.sorted_by != ADDED:
+            return [each for each in found if refusal(each.record, known) not in SILENT]
+        later = (each for each in found if _is_after(each, request) and refusal(each.record, known) not in SILENT)
+        return list(islice(later, request.limit))
+
+    def _unopened(
+        self, member: str, lines: Sequence[Line], request: SearchRequest, timing: Timing, *, with_letters: bool = False
+    ) -> Iterator[_Waiting]:
+        """Yield a member's records that may match, each with the lowest position that it can have.
+
+        A letter may hold facts that its categories do not show. Only its custodian can look without a read.
+        """
+        named, names = frozenset(request.records), all_names(member, self._context.state)
+        may_fit = cache(partial(may_be_filed_so, kind=request.kind, wanted_category=request.category))
+        for line in lines:
+            is_letter = with_letters and not LETTERS.isdisjoint(line.categories)
+            if not (is_letter or may_fit(line.categories)) or (named and line.record not in named):
+                continue
+            earliest = timing.earliest_position(line.added_ms, line.filed) if line.custodian in names else None
+            if earliest is not None:
+                yield _Waiting(FIRST if is_letter and request.kind != DOCUMENT else earliest, line.name, line)
+
+    def _offer(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], bool]:
+        """Return a function that tells whether a record is current, and the reader may read it by what is known."""
+        refusal = self._refusals(request)
+        return lambda record, known: not refusal(record, known)
+
+    def _refusals(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], str]:
+        """Return a function that gives the code of the reason why a record is not offered; empty if it is."""
+        state, now_ms = self._context.state, self._context.wall_ms()
+        reader = PEOPLE.get(state, request.reader)
+        if not isinstance(reader, Practitioner) or validity(reader, now_ms // 1000, state):
+            return lambda _record, _known: DENIED
+        treatment, clear = (
+            Treatment(state, request.reader, reader, request.patient, now_ms),
+            self._clearance.for_request(),
+        )
+        has_all_versions = isinstance(request, SearchRequest) and request.kind == DOCUMENT
+
+        def refusal(record: bytes, known: _Knowledge) -> str:
+            holders = load_holders(state, record, self._entry(record))
+            is_current = has_all_versions or load_versions(state, record)[-1] == record
+            if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
+                return DENIED
+            code = clear(record, known(record)).for_search(state, request.reader, treatment, now_ms // 1000)
+            # The DocumentReference has only the ledger's facts, and tells programs that the record is withdrawn.
+            return "" if code == MISFILED and has_all_versions else code
+
+        return refusal
+
+    def _facts(self, line: Line) -> SearchFacts | None:
+        """Return a record's type and dates, and what else it holds; None if the record is damaged."""
+        try:
+            return self.index.read_facts(line)
+        except VaultUnreachableError:
+            raise
+        except (BlobError, VaultError) as error:
+            log.error("record %s cannot be opened: %s; see caretrace vault verify", line.record.hex(), error)
+            return None
+
+    def _entry(self, record: bytes) -> RecordEntry:
+        entry = RECORDS.get(self._context.state, record)
+        assert entry is not None, "a patient's list has only registered records"
+        return entry
+
+
+def _needs_days(line: Line, timing: Timing) -> bool:
+    return timing.uses_days and line.days is None
+
+
+def _position(line: Line, facts: SearchFacts | None, kind: str, timing: Timing) -> int | None:
+    """Return the exact position of a record; None if it does not match."""
+    earliest = timing.earliest_position(line.added_ms, line.filed)
+    if facts is None or earliest is None:
+        # A damaged record may match. The reader who tries to open it learns that the result is incomplete.
+        return earliest
+    # Every record has a DocumentReference.
+    if kind not in (facts.kind, DOCUMENT):
+        return _lowest_position(line, kind, timing) if kind in facts.unsearched else None
+    dates = facts.dates_for(kind, show_time_ms(line.added_ms))
+    return max(timing.position(dates), earliest) if timing.matches(dates) else None
+
+
+def _lowest_position(line: Line, kind: str, timing: Timing) -> int | None:
+    """Return the lowest position that a record can have at its custodian; None if its days do not match."""
+    earliest = timing.earliest_position(line.added_ms, line.filed)
+    is_letter = kind != DOCUMENT and not LETTERS.isdisjoint(line.categories)
+    return FIRST if is_letter and earliest is not None else earliest
+
+
+def _rank(found: Match) -> tuple[int, str]:
+    return found.position, IdKind.RECORD.id(found.record)
+
+
+def _after(request: SearchRequest) -> tuple[int, str] | None:
+    return request.after and (request.after[0], IdKind.RECORD.id(request.after[1]))
+
+
+def _is_after(found: Match, request: SearchRequest) -> bool:
+    return (after := _after(request)) is None or _rank(found) > after
+
+
+# --- Noting who has looked --------------------------------------------------------------------------------------------
+# The ledger has these notes since protocol version 1.
+
+
+NOTE_LIFETIME_S = 600
+NOTED_WITHIN_MS = 600_000
+"""A note of the day before still counts for so long, because the clocks of two members differ."""
+
+
+async def wait_until_noted(
+    ledger: Ledger,
+    patient: bytes,
+    reader: bytes,
+    wall_ms: Callable[[], int],
+    reach: Callable[[int], Awaitable[bool]],
+    timeout_s: float,
+) -> bool:
+    """Wait until the ledger says that a reader has looked at a patient's list today. Return whether it does.
+
+    ``reach`` waits for a height. If it returns False, the waiting ends early.
+    """
+    with trio.move_on_after(timeout_s):
+        while True:
+            height, now_ms = ledger.head.header.height, wall_ms()
+            times = (now_ms, now_ms - NOTED_WITHIN_MS, now_ms + NOTED_WITHIN_MS)
+            if any(is_noted(ledger.state, patient, reader, each) for each in times):
+                return True
+            if not await reach(height + 1):
+                break
+    return False
+
+
+class Listings:
+    """Submits notes about shown lists, at most one a day for each reader and patient."""
+
+    def __init__(self, context: MemberContext) -> None:
+        """Sign notes as the member."""
+        self._context = context
+        self._pending_until_ms: dict[tuple[bytes, bytes], int] = {}
+
+    async def note(self, patient: bytes, practitioner: bytes | None) -> None:
+        """Note that a practitioner, or the operator of this node, was shown the list of a patient's records."""
+        state, now_ms = self._context.state, self._context.wall_ms()
+        if version_in_force(state) < 1 or not isinstance(PEOPLE.get(state, patient), Patient):
+            return
+        member = MEMBERS.get(state, self._context.member)
+        if member is None or not member.roles:
+            return
+        reader = practitioner or member.organisation_key
+        pending = {key: until_ms for key, until_ms in self._pending_until_ms.items() if until_ms > now_ms}
+        if is_noted(state, patient, reader, now_ms) or (patient, reader) in pending:
+            return
+        self._pending_until_ms = pending | {(patient, reader): now_ms + NOTE_LIFETIME_S * 1000}
+        answer = await self._context.send(NoteListing(patient, practitioner), now_ms // 1000 + NOTE_LIFETIME_S)
+        if not isinstance(answer, bytes):
+            del self._pending_until_ms[patient, reader]
+            log.warning("a look at a patient's list of records was not noted: %s", answer.code)

@@ -1,0 +1,379 @@
+"""Keeps each accepted record until the ledger has decided about it.
+
+The node stores the call that registers a record, and signs it again whenever a block proves that it has expired. Most
+records keep their id. A correction gets a new one, and so does any record under protocol version 0 or 1, or after a
+change of the service key. The old id then leads to the new one (docs/spec/records.md, Registration).
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.protocol.codec import Value
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.record import AmendRecord, AmendRecordOfKinds, RegisterRecords
+from caretrace.protocol.transaction import LASTING_S, decode_transaction, registered_records
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.records.erasure import destroy, is_destroyed_at
+from node.hospital.records.identity_index import FACTS
+from node.hospital.records.labels import CHAIN_LENGTH_MAX
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
+from node.hospital.vault.store import synced_later
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, acts_for
+from node.ledger.execution.includable import Rejection
+from node.ledger.views.rendering import chain
+from storage.database import HistoryError
+
+log = logging.getLogger("caretrace.custody")
+
+LIFETIME_S = 600
+"""Of a call whose ids survive a new signature. The others live for 23 hours."""
+PROMPT_MS = 60_000
+"""A sender waits this long for the ledger. It may not learn of a later refusal."""
+REFUSED_DAYS = 30
+OWED = "owed"
+"""The kind of the rows with registrations."""
+_NEW_ID = b"new id of "
+_DAY_MS = 86_400_000
+
+
+class Registration(msgspec.Struct, frozen=True, kw_only=True):
+    """Accepted records that the ledger has not registered. Nodes store this form: do not rename fields.
+
+    Attributes:
+        envelope: the signed call. Release 0.5.0 did not store it, so it is empty for the records that it left.
+        refusal: the code with which the ledger has refused them, at the block time ``refused_ms``.
+    """
+
+    records: tuple[bytes, ...]
+    envelope: bytes
+    transaction: bytes
+    not_after_s: int
+    accepted_ms: int
+    refusal: str = ""
+    refused_ms: int = 0
+
+
+_decode = msgspec.msgpack.Decoder(Registration).decode
+
+
+def without_call(record: bytes, not_after_s: int) -> Registration:
+    """Return the registration of a record whose key release 0.5.0 has left pending."""
+    accepted_ms = (not_after_s - LIFETIME_S) * 1000
+    return Registration(
+        records=(record,), envelope=b"", transaction=b"", not_after_s=not_after_s, accepted_ms=accepted_ms
+    )
+
+
+def owed_in(data_keys: DataKeys) -> dict[bytes, Registration]:
+    """Return the stored registrations, oldest first, each by the id that its first record had when it was accepted."""
+    stored = ((key, _decode(content)) for key, content in data_keys.rows(OWED).items())
+    return dict(sorted(stored, key=lambda each: each[1].accepted_ms))
+
+
+def current_id(data_keys: DataKeys, record: bytes) -> bytes:
+    """Return the id that a record has now. It is another one if the record had to be filed again. This blocks."""
+    while newer := data_keys.find_known(_NEW_ID + record):
+        record = newer
+    return record
+
+
+class Registrations(Follower[bytes]):
+    """The registrations that this member owes.
+
+    Attributes:
+        on_new_ids: gets a patient, and the new ids of records by their old ones. It copies what the old ones have.
+    """
+
+    name = "registrations"
+    # A ledger that is behind may lack the block with the registration.
+    needs_current_ledger = True
+
+    def __init__(
+        self, context: MemberContext, vault: Vault, data_keys: DataKeys, on_decided: Callable[[Iterable[bytes]], None]
+    ) -> None:
+        """Load what was owed when the node stopped. ``on_decided`` gets the ids that are no longer pending."""
+        super().__init__(context)
+        self._vault = vault
+        self._data_keys = data_keys
+        self._rows = data_keys.rows(OWED)
+        self.on_new_ids: Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]] | None = None
+        self._on_decided = on_decided
+        self._changing = trio.Lock()
+        self._owed: dict[bytes, Registration] = {}
+        self._by_transaction: dict[bytes, bytes] = {}
+        self._transactions: dict[bytes, bytes] = {}
+        # By key: the height at which its call was last known to be pending.
+        self._pending_at: dict[bytes, int] = {}
+        # If a disk is missing, ``keys_due`` finds them later.
+        with suppress(VaultUnreachableError):
+            for key, owed in owed_in(data_keys).items():
+                self._note(key, owed)
+
+    def undecided(self) -> tuple[bytes, ...]:
+        """Return the records that the ledger may still register."""
+        return (*self._transactions,)
+
+    def transaction_of(self, record: bytes) -> bytes | None:
+        """Return the transaction that registers a record, if the ledger has not decided about it yet."""
+        return None if RECORDS.get(self._context.state, record) else self._transactions.get(record) or None
+
+    def refused(self) -> list[Registration]:
+        """Return what the ledger has refused after its sender had stopped waiting."""
+        return [owed for owed in self._owed.values() if owed.refusal]
+
+    def patient_of(self, owed: Registration) -> bytes:
+        """Return the patient of a registration; empty if its call is not known."""
+        call = decode_transaction(owed.envelope).arguments if owed.envelope else None
+        if isinstance(call, AmendRecord | AmendRecordOfKinds):
+            corrected = RECORDS.get(self._context.state, call.record)
+            return corrected.patient if corrected else b""
+        return call.patient if call else b""
+
+    def sign(self, call: Value, accepted_ms: int | None = None) -> Registration:
+        """Sign a call that registers records. This stores nothing."""
+        lifetime_s = LIFETIME_S if isinstance(call, RegisterRecords) else LASTING_S
+        not_after_s = self._context.now_s() + lifetime_s
+        _, envelope = self._context.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
+        signed = decode_transaction(envelope)
+        return Registration(
+            records=tuple(registered_records(signed)),
+            envelope=envelope,
+            transaction=signed.id,
+            not_after_s=not_after_s,
+            accepted_ms=accepted_ms or self._context.wall_ms(),
+        )
+
+    def store(self, owed: Registration, key: bytes = b"") -> None:
+        """Store a registration, in the transaction that stores its records. This blocks."""
+        self._rows.put(key or owed.records[0], msgspec.msgpack.encode(owed))
+
+    async def submit(self, owed: Registration) -> Rejection | None:
+        """Submit a new, stored registration. If this node rejects it, remove its records and return the reason."""
+        key = owed.records[0]
+        self._note(key, owed)
+        try:
+            (answer,) = await self._context.submit((owed.envelope,))
+            # After a rescan, the follower may have been faster.
+            if not isinstance(answer, bytes) and not RECORDS.get(self._context.state, key):
+                await self._discard(key)
+                return answer
+            self._pending_at[key] = -1
+            return None
+        finally:
+            if key in self._owed:
+                self.want(key)
+
+    async def retry_refused(self) -> None:
+        """Ask the ledger again about all refused records whose call is known."""
+        async with self._changing:
+            for key, owed in tuple(self._owed.items()):
+                if owed.refusal and owed.envelope:
+                    await self._sign_again(key, owed)
+                    self.want(key)
+
+    async def discard_refused(self) -> None:
+        """Destroy all refused records now."""
+        async with self._changing:
+            for key, owed in tuple(self._owed.items()):
+                if owed.refusal:
+                    await self._give_up(key)
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
+        """Return the registrations that a block has decided."""
+        known = self._by_transaction
+        keys = [known[each.id] for each in block.transactions if each.id in known] if known else []
+        # At once, so that a sender who tries again after a refusal is not told to wait for the refused call.
+        for record in (record for key in keys for record in self._owed[key].records):
+            self._transactions.pop(record, None)
+        return keys
+
+    @override
+    async def keys_due(self) -> Iterable[bytes]:
+        """Return all stored registrations, also those that came with an adoption."""
+        for key, owed in (await in_thread(self._load)).items():
+            # A new one may have been rejected and removed while the list was read.
+            if key not in self._owed and await in_thread(self._rows.get, key) is not None:
+                self._note(key, owed)
+        return tuple(self._owed)
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
+        """Settle what the ledger has decided, and submit the rest, oldest first."""
+        height, may_submit = self._context.ledger.head.height, True
+        async with self._changing:
+            await self._remove_registered(key for key in keys if self._pending_at.get(key) != height)
+        for key in keys:
+            # Only a new block can change anything. During an outage, very many keys may be waiting.
+            if self._pending_at.get(key) != height:
+                async with self._changing:
+                    if key in self._owed and not await self._settle(key):
+                        may_submit = may_submit and await self._submit_again(key)
+        return [key for key in keys if key in self._owed]
+
+    async def _settle(self, key: bytes) -> bool:
+        """Carry out the ledger's decision. Return False if there is none."""
+        owed = self._owed[key]
+        if RECORDS.get(self._context.state, owed.records[0]):
+            await self._remove_registered([key])
+        elif owed.refusal:
+            if self._context.ledger.head.header.time_ms > owed.refused_ms + REFUSED_DAYS * _DAY_MS:
+                await self._give_up(key)
+        elif refusal := self._refusal_of(owed):
+            await self._refuse(key, *refusal)
+        else:
+            return False
+        return True
+
+    async def _remove_registered(self, keys: Iterable[bytes]) -> None:
+        """Remove those of some registrations that the ledger has, in one transaction."""
+        state = self._context.state
+        if done := [key for key in keys if key in self._owed and RECORDS.get(state, self._owed[key].records[0])]:
+            with synced_later():  # If a row comes back, it is settled again.
+                await in_thread(self._rows.remove, *done)
+        for key in done:
+            self._forget(key)
+
+    async def _give_up(self, key: bytes) -> None:
+        """Destroy refused records, unless they were registered after the backup that this store comes from."""
+        owed = self._owed[key]
+        found = await in_thread(self._registered, owed, reads_only=True) if owed.envelope else ()
+        if found:
+            await self._sign_again(key, owed)
+            await self._settle(key)
+        else:
+            await self._discard(key)
+
+    def _refusal_of(self, owed: Registration) -> tuple[str, int] | None:
+        """Return the code and the block time of a refusal; None if there is none, or its block is not stored."""
+        ledger = self._context.ledger
+        if not owed.envelope:
+            return ("tx.expired", ledger.head.header.time_ms) if self._has_expired(owed) else None
+        with suppress(HistoryError):
+            if (place := ledger.locate(owed.transaction)) and (code := ledger.outcome(*place).code) != "ok":
+                return code, ledger.header(place[0]).time_ms
+        return None
+
+    async def _refuse(self, key: bytes, code: str, time_ms: int) -> None:
+        owed = self._owed[key]
+        if owed.envelope and time_ms <= owed.accepted_ms + PROMPT_MS:
+            await self._discard(key)
+            return
+        refused = replace(owed, refusal=code, refused_ms=time_ms)
+        await in_thread(self.store, refused, key)
+        self._note(key, refused)
+        names = ", ".join(record.hex() for record in owed.records)
+        log.error("the ledger has refused accepted records (%s); they stay for %d days: %s", code, REFUSED_DAYS, names)
+
+    def _has_expired(self, owed: Registration) -> bool:
+        # Only a block proves it: this machine's clock may be wrong.
+        return self._context.ledger.head.header.time_ms // 1000 > owed.not_after_s
+
+    async def _submit_again(self, key: bytes) -> bool:
+        """Make sure that a call is pending. Return False if the mempool is full, so that newer ones wait."""
+        height, owed = self._context.ledger.head.height, self._owed[key]
+        if self._has_expired(owed):
+            owed = await self._sign_again(key, owed)
+            if RECORDS.get(self._context.state, owed.records[0]):
+                return await self._settle(key)
+        is_pending = key in self._pending_at and not self._context.commits.why_dropped(owed.transaction)
+        if owed.envelope and not is_pending:
+            (answer,) = await self._context.submit((owed.envelope,))
+            if not isinstance(answer, bytes):
+                self._pending_at.pop(key, None)
+                log.debug("the registration of %s is not taken yet: %s", owed.records[0].hex(), answer.detail)
+                return answer.code != "mempool.full"
+        self._pending_at[key] = height
+        return True
+
+    async def _sign_again(self, key: bytes, before: Registration) -> Registration:
+        owed = self.sign(decode_transaction(before.envelope).arguments, before.accepted_ms)
+        if owed.records != before.records:
+            found = await in_thread(self._registered, before, reads_only=True)
+            owed = replace(owed, records=found or owed.records)
+        new_ids = {old: new for old, new in zip(before.records, owed.records, strict=True) if old != new}
+        if new_ids and self.on_new_ids:
+            await self.on_new_ids(self.patient_of(before), new_ids)
+        await in_thread(self._replace, key, owed, new_ids)
+        self._note(key, owed)
+        log.info(
+            "the registration of record %s is signed again, for %s", before.records[0].hex(), owed.records[0].hex()
+        )
+        return owed
+
+    def _registered(self, owed: Registration) -> tuple[bytes, ...]:
+        """Return the ids under which the ledger has the contents of a call; empty if it does not.
+
+        A backup may have a registration that the node signed again, with new ids, after the backup was made.
+        """
+        state, commitments = self._context.state, [*registered_records(decode_transaction(owed.envelope)).values()]
+        person = PEOPLE.get(state, self.patient_of(owed))
+        newest = person.newest_record if isinstance(person, Patient) else None
+        ids = {
+            entry.commitment: record
+            for record, entry in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+            # Attack: another member copies the commitment from the pending call.
+            if entry.commitment in commitments and acts_for(self._context.member, entry.custodian, state)
+        }
+        return tuple(ids[each] for each in commitments) if len(ids) == len(commitments) else ()
+
+    def _replace(self, key: bytes, owed: Registration, new_ids: Mapping[bytes, bytes]) -> None:
+        data_keys = self._data_keys
+        with data_keys.store.together():
+            for old, new in new_ids.items():
+                if is_destroyed_at(self._context.state, self._context.member, new):
+                    destroy(self._vault, data_keys, old)
+                # A key that is lost stays lost under the new id, where the samples find it.
+                with suppress(BlobNotFoundError, DataKeyDamagedError):
+                    data_keys.keep(new, data_keys.get(old))
+                    data_keys.destroy(old)
+                data_keys.keep_known(_NEW_ID + old, new)
+                data_keys.forget_known(FACTS + old)
+            self.store(owed, key)
+
+    async def _discard(self, key: bytes) -> None:
+        owed = self._owed[key]
+        await in_thread(self._remove, key, owed)
+        self._forget(key)
+        for record in owed.records:
+            log.info("record %s was not registered; its ciphertext and key are removed", record.hex())
+
+    def _remove(self, key: bytes, owed: Registration) -> None:
+        with self._data_keys.store.together():
+            for record in owed.records:
+                destroy(self._vault, self._data_keys, record)
+                self._data_keys.forget_known(FACTS + record)
+            self._rows.remove(key)
+
+    def _load(self) -> dict[bytes, Registration]:
+        for record in self._data_keys.pending():
+            with suppress(BlobNotFoundError, DataKeyDamagedError), self._data_keys.store.together():
+                self.store(without_call(record, self._data_keys.get(record).not_after_s))
+                self._data_keys.confirm(record)
+        return owed_in(self._data_keys)
+
+    def _note(self, key: bytes, owed: Registration) -> None:
+        self._forget(key, but=() if owed.refusal else owed.records)
+        self._owed[key] = owed
+        if not owed.refusal:
+            self._by_transaction[owed.transaction] = key
+            self._transactions |= dict.fromkeys(owed.records, owed.transaction)
+
+    def _forget(self, key: bytes, but: Sequence[bytes] = ()) -> None:
+        self._pending_at.pop(key, None)
+        if owed := self._owed.pop(key, None):
+            self._by_transaction.pop(owed.transaction, None)
+            for record in owed.records:
+                self._transactions.pop(record, None)
+            self._on_decided({*owed.records} - {*but})

@@ -1,0 +1,371 @@
+"""Decides whether a record's content may leave this member: to a reader, in a search, as a copy, or for a study.
+
+The ledger has decided before, by what every member knows. The holder knows more, and can only be stricter. It asks in
+this order:
+
+1. Is the record closed for everybody? It is another patient's, or its file is frozen or objected to.
+2. Do the patient's rules permit it, with all its categories, days, labels, wholes and parts?
+3. Do the exclusions in the same person's other files permit it (docs/adr/0079)?
+"""
+
+import dataclasses
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import cache, partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import EMERGENCY_PURPOSE, HIDDEN_MARK, marks_in
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.refusals import refusal_of
+from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
+from node.config import ProtectionPolicy
+from node.formats.analysis.identity_keys import NOT_STRICT
+from node.hospital.member.context import MemberContext
+from node.hospital.people.linked_charts import OtherFiles, PersonsFiles
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.people.protections import PROTECTED, Protections
+from node.hospital.people.unclaimed import OBJECTED, Objections
+from node.hospital.records.chart_holds import Closures
+from node.hospital.records.held_records import find_label_key
+from node.hospital.records.labels import read_labels, unread_tags
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.ledger.contracts.access import (
+    about_record,
+    decide_at_holder,
+    decide_for_delegate,
+    decide_for_study,
+    is_shut_by_holder,
+    read_request,
+    standing_consents,
+)
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS, AccessEntry, Practitioner, RecordEntry, acts_for
+from node.ledger.contracts.policy import RecordFacts, Request, decide
+from node.ledger.contracts.record import may_have_copy
+from node.ledger.contracts.record_state import load_known, load_versions
+from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.contracts.study import RESEARCH_RULES, SEALED_RULES
+from node.ledger.views.access import Treatment
+
+log = logging.getLogger("caretrace.custody")
+
+DENIED = "consent.denied"
+MISFILED = "record.misfiled"
+FROZEN = "file.frozen"
+DAMAGED = "record.damaged"
+IN_DOUBT = "record.in_doubt"
+SILENT = frozenset({DENIED, MISFILED})
+"""The refusals that an answer need not mention. After any other, it is incomplete."""
+_COPYING = ("share", "read")
+_DAMAGE = (RowDamagedError, DataKeyDamagedError)
+
+_IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
+"""Tells whether an exclusion would apply to a record with these facts, if it were in the file that its entry names."""
+
+
+def words_for(code: str) -> str:
+    """Explain a refusal of ``RecordClearance`` to the person or member who has asked."""
+    if code == DAMAGED:
+        return "the custodian has lost data that it needs to decide about this record; ask that hospital"
+    return refusal_of(code).words
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class RecordClearance:
+    """All that a holder knows about one record. Its methods do no I/O, and return the code of a refusal, or nothing.
+
+    Attributes:
+        closed: the code of the reason why nobody gets it.
+        objected_ms: when the patient has objected to the file, which she has claimed. Only her later choices open it.
+        protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
+        is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
+    """
+
+    record: bytes
+    entry: RecordEntry
+    known: RecordFacts
+    closed: str
+    objected_ms: int | None
+    protection: ProtectionPolicy
+    other_files: PersonsFiles
+    is_sensitive: bool
+
+    def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
+        """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
+        if self.closed or permit.consent == BY_CLAIM:
+            return self.closed
+        if self.objected_ms is not None and self._is_permit_objected(state, permit, time_ms // 1000):
+            return OBJECTED
+        if is_shut_by_holder(state, permit, self.entry, time_ms, self.known):
+            return self._denial(lambda known: not is_shut_by_holder(state, permit, self.entry, time_ms, known))
+        if (self.protection != "open" and permit.consent == BY_TREATMENT) or (
+            self.protection == "closed" and permit.case
+        ):
+            return PROTECTED
+        if permit.requester == self.entry.patient:
+            return ""
+        if (permit.consent, permit.study, permit.case) == (None, None, None):
+            return self._in_other_files(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
+        about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
+        return self._in_other_files(state, partial(self._excludes_reader, state, *about, permit.case is not None))
+
+    def for_search(self, state: StateReader, reader: bytes, treatment: Treatment, time_s: int) -> str:
+        """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
+        if not treatment.covers(self.record, self.known):
+            return self._denial(partial(treatment.covers, self.record))
+        if self.objected_ms is not None:
+            treatment = treatment.by_consent(with_emergencies=False, since_ms=self.objected_ms)
+            if not treatment.covers(self.record, self.known):
+                return OBJECTED
+        if self.protection != "open" and not self.closed:
+            treatment = treatment.by_consent(with_emergencies=self.protection == "emergency")
+            if not treatment.covers(self.record, self.known):
+                return PROTECTED
+        if self.closed or not any(self.other_files):
+            return self.closed
+        ways = [(each, False) for each in treatment.purposes] + [(EMERGENCY_PURPOSE, True)] * treatment.is_emergency
+        codes = {
+            self._in_other_files(
+                state, partial(self._excludes_reader, state, reader, purpose, time_s, None, is_emergency)
+            )
+            for purpose, is_emergency in ways
+        }
+        return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
+
+    def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
+        """Decide whether a member may have a copy. The custodian always gets its own record back."""
+        if acts_for(member, self.entry.custodian, state):
+            return ""
+        if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, known=self.known):
+            return self.closed or DENIED
+        sharing = Request.of_member(member, action="share", purpose="TREAT", time_s=time_s)
+        if self._is_objected(state, about_record(state, sharing, self.record, self.entry)):
+            return OBJECTED
+
+        def is_excluded(entry: RecordEntry, known: RecordFacts) -> bool:
+            wishes = (Request.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING)
+            return any(_is_excluded(state, entry, about_record(state, e, self.record, entry), known) for e in wishes)
+
+        return self._in_other_files(state, is_excluded)
+
+    def for_study(self, state: StateReader, asked: Request) -> str:
+        """Decide about a researcher's request in an export, which has no permit for each record."""
+
+        def permits(known: RecordFacts) -> bool:
+            return not decide_for_study(state, self.entry.patient, asked, None, known)[0]
+
+        if self.closed or not permits(self.known):
+            return self.closed or self._denial(permits)
+        if self._is_objected(state, asked):
+            return OBJECTED
+        assert asked.practitioner is not None, "a researcher asks"
+        about = (asked.practitioner, asked.purpose, asked.time_s, asked.study)
+        return self._in_other_files(state, partial(self._excludes_reader, state, *about, False))
+
+    def as_sensitive(self) -> "RecordClearance":
+        """Return the clearance that the record would have with a sensitive label."""
+        return dataclasses.replace(self, is_sensitive=True)
+
+    def _is_permit_objected(self, state: StateReader, permit: AccessEntry, time_s: int) -> bool:
+        """Decide by all later consents, because the ledger may have named an earlier one in the permit."""
+        reader = PEOPLE.get(state, permit.requester)
+        if not isinstance(reader, Practitioner) or (permit.consent, permit.study, permit.case) == (None, None, None):
+            return False
+        grant = CONSENTS.get(state, permit.consent) if permit.consent else None
+        if grant and (self.objected_ms or 0) <= grant.time_ms:  # This permit may have used its last read.
+            return False
+        about = (self.record, self.entry, permit.purpose, time_s)
+        asked = read_request(state, permit.requester, reader, *about, study=permit.study)
+        return permit.case is not None or self._is_objected(state, asked)
+
+    def _is_objected(self, state: StateReader, asked: Request) -> bool:
+        """Tell whether the patient has objected, and none of her later choices permits a request."""
+        if (since_ms := self.objected_ms) is None:
+            return False
+        rule = SEALED_RULES.get(state, self.entry.patient) or RESEARCH_RULES.get(state, self.entry.patient)
+        if asked.study and rule and rule.ended_ms is None and since_ms <= rule.time_ms:
+            return False
+        consents = standing_consents(state, self.entry.patient, asked)
+        later = [(name, each) for name, each in consents if name != BY_TREATMENT and since_ms <= each.time_ms]
+        return not decide_at_holder(state, later, asked, self.known, decide(later, asked)).is_permitted
+
+    def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
+        """Return the code of a denial. It is no silent one if the record only may belong to a lost, excluded one."""
+        return DAMAGED if self.known.doubtful and permits(self.known.without_doubts()) else DENIED
+
+    def _in_other_files(self, state: StateReader, is_excluded: _IsExcluded) -> str:
+        """Decide as if the record were in each other file.
+
+        This member cannot read the topics in their rules. So each topic counts for each sensitive record.
+        """
+        files = self.other_files
+        if not any(files):
+            return ""
+
+        own = {*load_versions(state, self.record), *self.known.together} if files.moved else set()
+        former = tuple(each for new, old in files.moved if new in own for each in load_versions(state, old))
+
+        def applies(dids: Iterable[bytes], marks: tuple[bytes, ...]) -> bool:
+            known = replace(self.known, labels=(), suspected=(), together=former, marks=marks)
+            return any(is_excluded(replace(self.entry, patient=did, tags=()), known) for did in dids)
+
+        if applies(files.linked, ()):
+            return DENIED
+        if self.is_sensitive:
+            return IN_DOUBT if files.unanswered or applies((*files.linked, *files.possible), (HIDDEN_MARK,)) else ""
+        return IN_DOUBT if applies(files.possible, ()) else ""
+
+    def _excludes_reader(
+        self,
+        state: StateReader,
+        reader: bytes,
+        purpose: str,
+        time_s: int,
+        study: bytes | None,
+        is_emergency: bool,
+        entry: RecordEntry,
+        known: RecordFacts,
+    ) -> bool:
+        person = PEOPLE.get(state, reader)
+        assert isinstance(person, Practitioner), "only practitioners read for others"
+        asked = read_request(state, reader, person, self.record, entry, purpose, time_s, study=study)
+        return _is_excluded(state, entry, asked, known, is_emergency=is_emergency)
+
+    def _hides_from_delegate(
+        self, state: StateReader, permit: AccessEntry, time_s: int, entry: RecordEntry, known: RecordFacts
+    ) -> bool:
+        decision = decide_for_delegate(state, permit.requester, self.record, entry, permit.purpose, time_s, known)
+        return not decision.is_permitted
+
+
+def _is_excluded(
+    state: StateReader, entry: RecordEntry, asked: Request, known: RecordFacts, *, is_emergency: bool = False
+) -> bool:
+    rules = standing_consents(state, entry.patient, asked)
+    exclusions = [(name, rule) for name, rule in rules if rule.is_exclusion and (rule.emergency or not is_emergency)]
+    return any(decide(exclusions, each).reason == "excluded" for each in asked.at_holder(known))
+
+
+class _FileFacts(NamedTuple):
+    """Whether any member has frozen a file, when its patient has objected to it, and the person's other files."""
+
+    has_freeze: bool
+    objected_ms: int | None
+    protection: ProtectionPolicy
+    other_files: PersonsFiles
+
+
+_OPEN_FILE = _FileFacts(False, None, "open", PersonsFiles())
+
+
+class Clearance:
+    """Gathers what this member knows for the decision.
+
+    Attributes:
+        permit_checks: refusals that need more than ``RecordClearance`` has, such as a guardian's limits. Each raises
+            ``WithheldError``. The gatekeeper awaits them for each permit.
+    """
+
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeys,
+        closures: Closures,
+        files: OtherFiles,
+        protections: Protections,
+    ) -> None:
+        """Use a node's parts."""
+        self._context = context
+        self._data_keys = data_keys
+        self._numbers, self._objections = PatientNumbers(data_keys), Objections(data_keys)
+        self.closures = closures
+        self.other_files = files
+        self.protections = protections
+        self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
+
+    def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordClearance]:
+        """Return a function that blocks on the disk, and takes a record with what ``Knowledge`` knows of it.
+
+        It reads each file's facts once, so use it for one request only.
+        """
+        return partial(self._of_record, cache(self._of_file))
+
+    def is_restricted(self, patient: bytes) -> bool:
+        """Tell whether a file's records may be refused for a reason that an answer must mention. This blocks."""
+        try:
+            return self._of_file(patient) != _OPEN_FILE
+        except _DAMAGE:
+            return True
+
+    def why_file_closed(self, patient: bytes) -> str:
+        """Return the code of a freeze or of damage that closes all of this member's records of a file. This blocks."""
+        try:
+            return FROZEN if self._of_file(patient).has_freeze and self.closures.is_frozen(patient) else ""
+        except _DAMAGE:
+            return DAMAGED
+
+    def is_frozen(self, record: bytes, entry: RecordEntry) -> bool:
+        """Tell whether a record is in a frozen file, and has not left it for the right patient's. This blocks."""
+        return self.closures.is_frozen(entry.patient, entry.custodian) and not self.closures.is_misfiled(record)
+
+    def _of_file(self, patient: bytes) -> _FileFacts:
+        state = self._context.state
+        numbers, is_keyless = self._numbers.numbers_of(patient), is_unclaimed(state, patient)
+        objection, protection = self._objections.to_file(state, patient, numbers), self.protections.policy_for(numbers)
+        if protection == "closed" and not is_keyless:
+            protection = "emergency"  # A patient with a key decides about emergencies herself.
+        files = self.other_files.of(state, patient)
+        return _FileFacts(
+            bool(self.closures.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
+        )
+
+    def _of_record(
+        self, of_file: Callable[[bytes], _FileFacts], record: bytes, known: RecordFacts | None
+    ) -> RecordClearance:
+        state = self._context.state
+        entry = RECORDS.get(state, record)
+        assert entry is not None, "the caller has found the record"
+        try:
+            file = of_file(entry.patient)
+            closed = self._why_closed(record, entry, file)
+        except _DAMAGE as error:
+            log.error("record %s stays closed, because its restrictions cannot be read: %s", record.hex(), error)
+            file, closed = _OPEN_FILE, DAMAGED
+        known = known or replace(load_known(state, record, entry), marks=marks_in(entry.tags))
+        return RecordClearance(
+            record=record,
+            entry=entry,
+            known=known,
+            closed=closed,
+            objected_ms=file.objected_ms,
+            protection=file.protection,
+            other_files=file.other_files,
+            is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
+        )
+
+    def _why_closed(self, record: bytes, entry: RecordEntry, file: _FileFacts) -> str:
+        if self.closures.is_misfiled(record) or self._has_moved(record):
+            return MISFILED
+        if file.has_freeze and self.closures.is_frozen(entry.patient, entry.custodian):
+            return FROZEN
+        return OBJECTED if file.objected_ms is not None and is_unclaimed(self._context.state, entry.patient) else ""
+
+    def _has_moved(self, record: bytes) -> bool:
+        """Tell whether a version has left with a number. Releases before 0.7.0 stored no closure for that."""
+        versions = load_versions(self._context.state, record)
+        move = self._numbers.record_move(versions[0]) if len(versions) > 1 else None
+        if move is None or not move.result or move.version not in versions:
+            return False
+        return record in versions[: versions.index(move.version) + 2]
+
+    def _is_sensitive(self, patient: bytes, record: bytes, together: Sequence[bytes]) -> bool:
+        state = self._context.state
+        entries = (RECORDS.get(state, each) for each in (*load_versions(state, record), *together))
+        if not (tags := {tag for each in entries if each for tag in each.tags}):
+            return False
+        key = find_label_key(self._data_keys, patient)
+        return bool(unread_tags(tags, key)) or any(
+            each.code not in NOT_STRICT for each in read_labels(tags, key).values()
+        )

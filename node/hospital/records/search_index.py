@@ -1,0 +1,348 @@
+"""Lists a patient's records with their types and dates, so that a search opens only what it returns.
+
+The store has the lists as pages (docs/spec/store.md, The index for searches). They only save time: whatever is missing
+or damaged in them is read again from the ledger and from the records.
+"""
+
+import logging
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from importlib.metadata import version
+from itertools import chain as joined
+from itertools import count, takewhile
+from threading import Lock
+from zlib import crc32
+
+import msgspec
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from caretrace.keys.encryption import BlobError, SealError
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RegisterRecord, RegisterRecordOfKinds, RegisterRecords
+from caretrace.protocol.transaction import calls_of
+from node.formats.analysis.search_fields import AMBIGUOUS, SearchFacts, search_facts_of
+from node.formats.fhir.elements import FhirError
+from node.formats.fhir.file_formats import resource_in_pieces
+from node.formats.fhir.search import Span, span_of_days
+from node.formats.text_extraction import PDF
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.records.held_records import HeldRecords, read_details
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError, VaultUnreachableError
+from node.hospital.vault.rows import INDEX
+from node.hospital.vault.store import SecretRows, synced_later
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, all_names
+from node.ledger.contracts.record_state import days_within, load_holders, load_kinds
+from node.ledger.views.people import all_patients
+from node.ledger.views.rendering import chain
+
+log = logging.getLogger("caretrace.custody")
+
+LINES_MAX = 100_000
+"""How many records are kept in memory. The patients who were searched longest ago are dropped first."""
+PAGE_LINES = 256
+UNSAVED_MAX = 32
+"""The pages are written when they lack so many records. Each backup copies every page that was written again."""
+OPENED_BYTES_MAX = 4 << 20
+"""Larger records are only opened when a search needs them."""
+OPENED_PER_TURN = 50
+PAUSE_S = 0.01
+_DATES_CHARACTERS_MAX = 512
+_RELEASE = version("caretrace")
+_NOTE = "index for searches"
+_EVERYBODY = b""
+_WRITING = Lock()
+"""Keeps a page that was made before an erasure from being written after it."""
+
+
+class Line(msgspec.Struct, kw_only=True, array_like=True, gc=False):
+    """What never changes about a record.
+
+    Attributes:
+        name: its id as text, by which records of the same position are sorted.
+        years: the moments within its years on the ledger.
+        days: those within its days; None until its pointer is opened.
+        facts: None until its content is opened.
+    """
+
+    record: bytes
+    name: str
+    custodian: str
+    added_ms: int
+    categories: tuple[str, ...]
+    years: Span
+    days: Span | None = None
+    facts: SearchFacts | None = None
+
+    @property
+    def filed(self) -> Span:
+        """The moments under which it is filed, as exactly as they are known."""
+        return self.days or self.years
+
+
+class _Page(msgspec.Struct, array_like=True):
+    """Lines in the order of the ledger, the release that has made them, and the record before the first one."""
+
+    release: str
+    after: bytes | None
+    lines: list[Line]
+
+
+_decode_page = msgspec.msgpack.Decoder(_Page).decode
+
+
+@dataclass(slots=True)
+class _File:
+    """A patient's lines. ``stored`` has the size of each page, and ``tried`` counts the lines that were completed."""
+
+    lines: list[Line] = field(default_factory=list)
+    stored: list[tuple[int, int]] = field(default_factory=list)
+    tried: int = 0
+
+
+def _size(lines: Sequence[Line]) -> tuple[int, int]:
+    return len(lines), sum(line.facts is not None for line in lines)
+
+
+def _page_name(patient: bytes, number: int) -> bytes:
+    # One byte longer than the names of the index of facts.
+    return patient + number.to_bytes(5)
+
+
+def _has_row(rows: SecretRows, name: bytes) -> bool:
+    try:
+        return rows.get(name) is not None
+    except RowDamagedError:
+        return True
+
+
+def erase_search_index(data_keys: DataKeys, patient: bytes) -> None:
+    """Destroy a patient's pages, because they may have the type and the dates of an erased record. This blocks."""
+    rows, names = SecretRows(data_keys.store, INDEX), (_page_name(patient, number) for number in count())
+    with _WRITING:
+        if stored := [*takewhile(lambda name: _has_row(rows, name), names)]:
+            rows.erase(*stored)
+
+
+def request_indexing(data_keys: DataKeys) -> None:
+    """Let the next scan pass over all patients, because records have come from elsewhere. This blocks."""
+    data_keys.store.keep_note(_NOTE, None)
+
+
+class SearchIndex(Follower[bytes]):
+    """The lines of the patients of whom this member has records. Methods that are not ``async`` block on the disk."""
+
+    name = "search_index"
+    gather_s = 2.0
+    retry_s = 300.0
+
+    def __init__(self, context: MemberContext, held: HeldRecords) -> None:
+        """List the records in ``held``, beside the other members' records of the same patients."""
+        super().__init__(context)
+        self._held = held
+        self._store = held.data_keys.store
+        self._rows = held.data_keys.rows(INDEX)
+        self._files: dict[bytes, _File] = {}
+        self._lines_count = 0
+        self._listing = Lock()
+
+    # --- Reading ------------------------------------------------------------------------------------------------------
+
+    def lines_of(self, patient: bytes) -> Sequence[Line]:
+        """Return all records of a patient, the oldest first. The result is the same object until there is a new one."""
+        return self._file_of(patient).lines
+
+    def read_days(self, line: Line) -> None:
+        """Give a line its days."""
+        entry, days = self._entry(line.record), line.years
+        # Without the key of a predecessor, the years on the ledger are all that is known.
+        with suppress(SealError):
+            location = self._held.data_keys.describe(line.record, entry.pointer, entry.commitment)
+            days = span_of_days(*read_details(entry, location).days)
+        line.days = days
+
+    def read_facts(self, line: Line) -> SearchFacts:
+        """Give a line its facts, and return them.
+
+        Raises:
+            BlobError, SealError, VaultError: the record does not open.
+        """
+        line.facts = facts = line.facts or self._held.just_filed.take(line.record) or self._opened(line)
+        return facts
+
+    def _opened(self, line: Line) -> SearchFacts:
+        pieces = self._held.content(line.record, self._entry(line.record))
+        first = next(filter(None, pieces), b"")
+        try:
+            # A search does not look into PDFs, so their other pieces are not needed.
+            resource = None if first.startswith(PDF) else resource_in_pieces(joined([first], pieces))
+        except FhirError:
+            return AMBIGUOUS
+        return search_facts_of(resource, line.categories)
+
+    def _file_of(self, patient: bytes) -> _File:
+        with self._listing:
+            file = self._files.get(patient) or self._load(patient)
+            new = self._new_lines(patient, file.lines)
+            if self._files.pop(patient, None):
+                self._lines_count -= len(file.lines) + 1
+            while self._files and self._lines_count > LINES_MAX:
+                self._lines_count -= len(self._files.pop(next(iter(self._files))).lines) + 1
+            file.lines = file.lines + new if new else file.lines
+            self._files[patient] = file
+            self._lines_count += len(file.lines) + 1
+            return file
+
+    def _new_lines(self, patient: bytes, known: Sequence[Line]) -> list[Line]:
+        state, new = self._context.state, list[Line]()
+        person = PEOPLE.get(state, patient)
+        newest = person.newest_record if isinstance(person, Patient) else None
+        if known and known[-1].record == newest:
+            return []
+        listed = {line.record for line in known}
+        for record, entry in chain(newest, lambda each: RECORDS.get(state, each), 1 << 40):
+            if record in listed:
+                break
+            kinds = load_kinds(state, record, entry)
+            line = Line(
+                record=record,
+                name=IdKind.RECORD.id(record),
+                custodian=entry.custodian,
+                added_ms=entry.time_ms,
+                categories=kinds.categories,
+                years=span_of_days(*days_within(kinds)),
+            )
+            new.append(line)
+        return new[::-1]
+
+    def _load(self, patient: bytes) -> _File:
+        """Read the pages as far as they are intact, of this release, and on this node's ledger."""
+        file = _File()
+        try:
+            while stored := self._rows.get(_page_name(patient, len(file.stored))):
+                page = _decode_page(stored)
+                if (page.release, page.after) != (_RELEASE, file.lines[-1].record if file.lines else None):
+                    break
+                # The ledger may come from an older backup than the store.
+                entry = RECORDS.get(self._context.state, page.lines[-1].record)
+                if entry is None or entry.time_ms != page.lines[-1].added_ms:
+                    break
+                file.lines += page.lines
+                file.stored.append(_size(page.lines))
+        except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError) as error:
+            log.warning("a patient's index for searches is built again: %s", error)
+        except VaultError as error:
+            log.debug("a patient's records are listed from the ledger: %s", error)  # The node's status names the disk.
+        return file
+
+    def _entry(self, record: bytes) -> RecordEntry:
+        entry = RECORDS.get(self._context.state, record)
+        assert entry is not None, "a patient's list has only registered records"
+        return entry
+
+    # --- Writing ------------------------------------------------------------------------------------------------------
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
+        """Yield the patients for whom this member has filed records."""
+        for each in calls_of(block.transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
+            if each.body.payer == self._context.member:
+                yield each.arguments.patient
+
+    @override
+    async def keys_due(self) -> Iterable[bytes]:
+        """Ask for one pass over all patients after an upgrade, a restoration or a merger."""
+        return () if await in_thread(self._store.note, _NOTE, reads_only=True) == self._origin() else (_EVERYBODY,)
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
+        """Complete and store the lines of these patients."""
+        origin, is_pass = self._origin(), _EVERYBODY in keys
+        for patient in await in_thread(self._own_patients, reads_only=True) if is_pass else keys:
+            file = await in_thread(self._file_of, patient, reads_only=True)
+            file.tried = 0 if is_pass else file.tried
+            while await in_thread(self._advance, patient, file):  # noqa: ASYNC110
+                await trio.sleep(PAUSE_S)
+        if is_pass:
+            await in_thread(self._store.keep_note, _NOTE, origin)
+        return ()
+
+    def _origin(self) -> int:
+        return crc32(" ".join((_RELEASE, *self._own_names())).encode())
+
+    def _own_names(self) -> tuple[str, ...]:
+        return all_names(self._context.member, self._context.state)
+
+    def _own_patients(self) -> list[bytes]:
+        names, state = {*self._own_names()}, self._context.state
+        return [
+            did for did, _ in all_patients(self._context.ledger) if not names.isdisjoint(CUSTODIANS.get(state, did))
+        ]
+
+    def _advance(self, patient: bytes, file: _File) -> bool:
+        """Open some of a patient's records, and write the pages after the last one. Return whether more are left."""
+        lines, names = file.lines, self._own_names()
+        if len(lines) - file.tried < UNSAVED_MAX:
+            return False
+        opened = 0
+        for place in range(file.tried, len(lines)):
+            line = lines[place]
+            if line.custodian in names and (line.facts is None or line.days is None):
+                opened += self._complete(line)
+            if opened >= OPENED_PER_TURN and len(lines) - place > UNSAVED_MAX:
+                file.tried = place + 1
+                return True
+        self._save(patient, file, lines)
+        file.tried = len(lines)
+        return False
+
+    def _complete(self, line: Line) -> bool:
+        """Give a line its days and its facts. Return whether that has needed the record's content."""
+        if self._is_erased(line):
+            return False
+        line.facts = line.facts or self._held.just_filed.take(line.record)
+        self.read_days(line)
+        if line.facts:
+            return False
+        try:
+            if self._held.locate(line.record, self._entry(line.record)).size_bytes <= OPENED_BYTES_MAX:
+                self.read_facts(line)
+        except VaultUnreachableError:
+            raise
+        except (BlobError, SealError, VaultError) as error:
+            # A search tries again, and tells its reader. ``sampling`` tells the operator.
+            log.debug("record %s is not indexed: %s", line.record.hex(), error)
+        return True
+
+    def _is_erased(self, line: Line) -> bool:
+        return load_holders(self._context.state, line.record, self._entry(line.record)).requested_ms is not None
+
+    def _save(self, patient: bytes, file: _File, lines: Sequence[Line]) -> None:
+        pages = [lines[first : first + PAGE_LINES] for first in range(0, len(lines), PAGE_LINES)]
+        sizes = [*map(_size, pages)]
+        with _WRITING, synced_later(), self._store.together():
+            is_there = _has_row(SecretRows(self._store, INDEX), _page_name(patient, 0))
+            stored = file.stored if is_there else []
+            changed = {
+                number: [*map(self._storable, page)]
+                for number, page in enumerate(pages)
+                if stored[number : number + 1] != [sizes[number]]
+            }
+            if not is_there and not any(line.facts for page in changed.values() for line in page):
+                return
+            for number, page in changed.items():
+                after = pages[number - 1][-1].record if number else None
+                self._rows.put(_page_name(patient, number), msgspec.msgpack.encode(_Page(_RELEASE, after, page)))
+        file.stored = sizes
+
+    def _storable(self, line: Line) -> Line:
+        """Leave out what is known about an erased record, and dates that would fill a page or cannot be encoded."""
+        if self._is_erased(line):
+            line.days = line.facts = None
+        dates = "".join(joined.from_iterable(joined.from_iterable(line.facts.dates.values()))) if line.facts else ""
+        return replace(line) if dates.isascii() and len(dates) <= _DATES_CHARACTERS_MAX else replace(line, facts=None)

@@ -1,0 +1,536 @@
+"""Accepts new records: encrypts them while they arrive, stores them, and submits their registration.
+
+The node stores key, ciphertext and call in one transaction, before it submits the call. From then on ``registrations``
+keeps the record until the ledger has decided.
+
+The last section notes which records were withdrawn as entered in error.
+"""
+
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+
+import msgspec
+import trio
+from msgspec.structs import asdict
+from nacl.utils import random
+
+from caretrace.keys.encryption import POINTER_BYTES_MAX, BlobSealer, Location, SealError, new_data_key
+from caretrace.protocol.codec import encode
+from caretrace.protocol.codes import marks_in, supported_categories
+from caretrace.protocol.declaring import ARGUMENTS_BYTES_MAX, DECLARED
+from caretrace.protocol.record import (
+    REPEATED_MAX,
+    AmendRecord,
+    AmendRecordOfKinds,
+    Kinds,
+    NewRecord,
+    RegisterRecord,
+    RegisterRecordOfKinds,
+    RegisterRecords,
+    RegisterRepeatingRecords,
+    RepeatingRecord,
+)
+from caretrace.protocol.transaction import joint_ids
+from node.formats.analysis.classification import in_order
+from node.formats.analysis.identity_keys import begin_digest
+from node.formats.fhir.file_formats import as_utf8
+from node.hospital.member.batching import Batcher
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.records.held_records import Details, find_label_key, pack_details, read_details, show_date
+from node.hospital.records.id_checks import new_blob_id
+from node.hospital.records.labels import Labels, group_tags, without_labels
+from node.hospital.records.registrations import Registration, Registrations, current_id
+from node.hospital.vault.data_keys import DataKey, DataKeys
+from node.hospital.vault.errors import VaultError, VaultFullError
+from node.hospital.vault.store import synced_later
+from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobWriter, Vault
+from node.ledger.contracts.entries import RECORDS, acts_for
+from node.ledger.contracts.policy import DAY_MAX, UNDATED
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record import records_at_once
+from node.ledger.contracts.record_state import days_within, load_kinds
+
+# --- Deposits ---------------------------------------------------------------------------------------------------------
+
+
+WRITE_BYTES = 1 << 20
+JOINT_BYTES_MAX = SMALL_BYTES_MAX // 2
+"""The ciphertext of such a content is a row, so a transaction that fails leaves no file behind."""
+
+_Storing = Callable[[], None]
+
+
+class DepositError(Exception):
+    """A record was not accepted. Nothing of it is stored.
+
+    Attributes:
+        code: ``record.empty``, or the code by which the node refused the registration.
+    """
+
+    def __init__(self, code: str, detail: str) -> None:
+        """Give the code and the reason."""
+        super().__init__(detail)
+        self.code = code
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class About:
+    """What the sender states about a new record.
+
+    ``amends`` is the record that it corrects. It keeps that record's labels, categories and days beside its own. It
+    does not keep what ``not_about`` names: labels, or the category ``genetics``, that were guessed wrongly.
+
+    Attributes:
+        categories: all categories of the record. The ledger shows the first one.
+        days: its earliest and its latest clinical day (20261103). The ledger shows their year if both have the same.
+        guessed: the categories and labels that were guessed from words in the record.
+        withdraws: whether this correction says that the record was entered in error.
+        overrides: ``category`` or ``date``, if a person wants this correction's values to replace the record's.
+        is_written_date: its days only say when it was written, so they do not change a record's clinical days.
+        repeats: the erased record that this one adds again.
+        resource_id: the sender's lasting name for the resource, such as ``Condition/a7``; empty if it has none.
+    """
+
+    patient: bytes
+    categories: tuple[str, ...]
+    sensitivities: tuple[str, ...] = ()
+    days: tuple[int, int] = UNDATED
+    amends: bytes | None = None
+    not_about: tuple[str, ...] = ()
+    guessed: tuple[str, ...] = ()
+    withdraws: bool = False
+    overrides: tuple[str, ...] = ()
+    is_written_date: bool = False
+    repeats: bytes | None = None
+    resource_id: str = ""
+
+    @property
+    def year(self) -> int:
+        """The year of the record; 0 if it is unknown or there are several."""
+        first, last = (day // 10_000 for day in self.days)
+        return first if first == last else 0
+
+
+@dataclass(frozen=True, slots=True)
+class DepositedRecord:
+    """A record that was encrypted, stored and submitted for registration. ``size_bytes`` is the length of its content.
+
+    ``transaction`` is None if the record was already here, so that nothing was done.
+    """
+
+    record: bytes
+    transaction: bytes | None
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedRecord:
+    """A new record that will be registered together with others: its description for the ledger, and its id."""
+
+    kinds: Kinds
+    tags: tuple[bytes, ...]
+    record: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class RecordGroup:
+    """New records of one patient that one call will register. The ledger accepts all of them or none."""
+
+    patient: bytes
+    salt: bytes
+    planned: tuple[PlannedRecord, ...]
+
+
+class Deposits:
+    """Accepts records.
+
+    Attributes:
+        registrations: keeps them until the ledger has decided.
+    """
+
+    def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeys, labels: Labels) -> None:
+        """Continue with the records that were pending when the node stopped."""
+        self._custodian = context.custodian
+        self._ledger = context.ledger
+        self._vault = vault
+        self._data_keys = data_keys
+        self._labels = labels
+        self._abouts: dict[bytes, About] = {}
+        self._joint = Batcher[_Storing, Exception | None]()
+        self.registrations = Registrations(context, vault, data_keys, self._forget_abouts)
+
+    def _forget_abouts(self, records: Iterable[bytes]) -> None:
+        for record in records:
+            self._abouts.pop(record, None)
+
+    def undecided(self) -> tuple[bytes, ...]:
+        """Return the records that the ledger may still register, also those from before this start."""
+        return self.registrations.undecided()
+
+    def about(self, record: bytes) -> About | None:
+        """Return how a pending record is filed; None unless it was submitted since this start."""
+        return self._abouts.get(record)
+
+    def transaction_of(self, record: bytes) -> bytes | None:
+        """Return the transaction that registers a record, if the ledger has not decided about it yet."""
+        return self.registrations.transaction_of(record)
+
+    async def current_id(self, record: bytes) -> bytes:
+        """Return a record's id on the ledger. It is another one if its first registration has expired."""
+        if RECORDS.get(self._ledger.state, record):
+            return record
+        return await in_thread(current_id, self._data_keys, record, reads_only=True)
+
+    async def take(
+        self,
+        content: AsyncIterable[bytes],
+        about: About,
+        *,
+        decide: Callable[[str, int], Awaitable[About | DepositedRecord]] | None = None,
+        remember: Callable[[bytes], Awaitable[None]] | None = None,
+        keep: Callable[[bytes], None] = lambda _: None,
+        gather: Callable[[], Awaitable[None]] | None = None,
+    ) -> DepositedRecord:
+        """Encrypt a content into the vault, and submit its registration. This needs little memory for any length.
+
+        ``decide`` gets the digest and the length of the whole content. It returns how to file it, or the result if
+        nothing is to be stored. ``remember`` gets the record's id before the record is stored. ``keep`` gets it in the
+        store's transaction. ``gather`` waits briefly for other records, so that small ones share a sync and a block.
+
+        Raises:
+            DepositError: the content is empty, or the node rejects the call.
+            LabelError: a sensitivity is unknown.
+            LabelKeyError: the record needs labels, and no member can provide their key now.
+            VaultFullError: no space is left.
+        """
+        about = self.completed(about)
+        tags = await self._labels.for_record(about.patient, about.sensitivities)
+        key = new_data_key()
+        sealer, digest = BlobSealer(key), begin_digest()
+        blob, file = self._begin(about)
+        with file:
+            await self._write(file, sealer, content, digest.update)
+            if not sealer.size_bytes:
+                raise DepositError("record.empty", "the record is empty")
+            if decide:
+                decided = await decide(digest.hexdigest(), sealer.size_bytes)
+                if isinstance(decided, DepositedRecord):
+                    return decided
+                about = self.completed(decided)
+                tags = await self._labels.for_record(about.patient, about.sensitivities)
+            pointer = self._pointer(about, blob, sealer.size_bytes, sealer.commitment)
+            call = partial(self._registration, about, tags, sealer.commitment, pointer)
+            # Only labels and corrections need the disk.
+            owed = self.registrations.sign(await in_thread(call) if tags or about.amends else call())
+            (record,) = owed.records
+            with synced_later():
+                if about.amends:
+                    note = partial(_note_correction, self._data_keys, record, about.amends, withdraws=about.withdraws)
+                    await in_thread(note)
+                if remember:
+                    await remember(record)
+            store = partial(self._store, owed, [(DataKey(key, blob, 0), file)], partial(keep, record))
+            if gather and sealer.size_bytes <= JOINT_BYTES_MAX:
+                await gather()
+                await self._store_with_others(store)
+            else:
+                await in_thread(store)
+        await self._submit(owed, [about])
+        return DepositedRecord(record, owed.transaction, sealer.size_bytes)
+
+    async def _store_with_others(self, store: _Storing) -> None:
+        with trio.CancelScope(shield=True):  # Another task may store it, and a stored record must be submitted.
+            error = await self._joint.ask(None, store, lambda storings: in_thread(self._store_all, storings))
+        if error:
+            raise error
+
+    def _store_all(self, storings: Sequence[_Storing]) -> dict[_Storing, Exception | None]:
+        """Store the records of several requests in one transaction. One that fails does not fail the others."""
+        errors: dict[_Storing, Exception | None] = dict.fromkeys(storings)
+        with self._data_keys.store.together():
+            for store in storings:
+                try:
+                    with self._data_keys.store.attempt():
+                        store()
+                except Exception as error:  # noqa: BLE001 - its own request raises it
+                    errors[store] = error
+        return errors
+
+    async def _submit(self, owed: Registration, abouts: Sequence[About]) -> None:
+        self._abouts |= zip(owed.records, abouts, strict=True)
+        if rejection := await self.registrations.submit(owed):
+            raise DepositError(rejection.code, rejection.detail)
+
+    async def plan(self, patient: bytes, abouts: Sequence[About]) -> list[RecordGroup]:
+        """Decide which new records of a patient one call registers together, and give them their ids.
+
+        Raises:
+            LabelError, LabelKeyError: as for ``take``.
+        """
+        tags = [await self._labels.for_record(patient, about.sensitivities) for about in abouts]
+        return await in_thread(self._plan, patient, abouts, tags)
+
+    def _plan(self, patient: bytes, abouts: Sequence[About], tags: Sequence[tuple[bytes, ...]]) -> list[RecordGroup]:
+        most = records_at_once(self._ledger.state, patient, self._custodian.member)
+        most = min(most, REPEATED_MAX) if self._names_erased(abouts) else most
+        stated = [(self._kinds(about, each), each) for about, each in zip(abouts, tags, strict=True)]
+        return _grouped(patient, self._custodian.service_key, stated, most)
+
+    def _names_erased(self, abouts: Sequence[About]) -> bool:
+        """Tell whether a record is added again, and the network's protocol version can show that in the trail."""
+        can_name = version_in_force(self._ledger.state) >= DECLARED[RegisterRepeatingRecords].since
+        return can_name and any(about.repeats for about in abouts)
+
+    def _joint_call(self, group: RecordGroup, abouts: Sequence[About], said: Sequence[NewRecord]) -> RegisterRecords:
+        if not self._names_erased(abouts):
+            return RegisterRecords(group.patient, group.salt, tuple(said))
+        records = (
+            RepeatingRecord(**asdict(each), repeats=about.repeats) for each, about in zip(said, abouts, strict=True)
+        )
+        return RegisterRepeatingRecords(group.patient, group.salt, tuple(records))
+
+    async def take_together(
+        self,
+        group: RecordGroup,
+        abouts: Sequence[About],
+        contents: Sequence[bytes],
+        keep: Callable[[], None],
+    ) -> list[DepositedRecord]:
+        """Encrypt the contents of planned records into the vault, and submit one call that registers all of them.
+
+        ``keep`` stores their facts in the same transaction. So they are found if they are sent again after a crash.
+
+        Raises:
+            DepositError, VaultFullError: as for ``take``. Then none of the records is stored.
+        """
+        with ExitStack() as files:
+            stated = zip(group.planned, abouts, contents, strict=True)
+            sealed = await in_thread(lambda: [self._seal(files, *each) for each in stated])
+            owed = self.registrations.sign(self._joint_call(group, abouts, [said for said, _, _ in sealed]))
+            await in_thread(self._store, owed, [(data_key, file) for _, data_key, file in sealed], keep)
+        await self._submit(owed, abouts)
+        sizes = zip(owed.records, map(len, contents), strict=True)
+        return [DepositedRecord(record, owed.transaction, size_bytes) for record, size_bytes in sizes]
+
+    def _seal(
+        self, files: ExitStack, planned: PlannedRecord, about: About, content: bytes
+    ) -> tuple[NewRecord, DataKey, BlobWriter]:
+        """Write the ciphertext of one record under a temporary name. ``_store`` makes it permanent. This blocks."""
+        if not content:
+            raise DepositError("record.empty", "the record is empty")
+        key, (blob, file) = new_data_key(), self._begin(about)
+        sealer = BlobSealer(key)
+        files.enter_context(file).write(sealer.update(content) + sealer.finish())
+        pointer = self._pointer(about, blob, len(content), sealer.commitment)
+        return NewRecord(planned.kinds, planned.tags, sealer.commitment, pointer), DataKey(key, blob, 0), file
+
+    def _begin(self, about: About) -> tuple[bytes, BlobWriter]:
+        blob = new_blob_id(self._data_keys.digest, about.resource_id)
+        return blob, self._vault.begin_again(blob)
+
+    def _pointer(self, about: About, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
+        details = pack_details(Details(about.categories, about.days))
+        location = Location(details, blob, size_bytes, show_date(about.days))
+        return self._data_keys.seal_pointer(location, commitment)
+
+    def _registration(
+        self, about: About, tags: tuple[bytes, ...], commitment: bytes, pointer: bytes
+    ) -> RegisterRecord | RegisterRecordOfKinds | RegisterRecords | AmendRecord | AmendRecordOfKinds:
+        """Return the call that registers a record, in the form of the network's protocol version."""
+        state = self._ledger.state
+        before = RECORDS.get(state, about.amends) if about.amends else None
+        if before is not None:
+            # A correction keeps the labels of the record, unless they were wrong. Otherwise more people could read it.
+            key = find_label_key(self._data_keys, about.patient) if about.not_about else None
+            tags = tuple(sorted({*tags, *without_labels(before.tags, key, about.not_about)}))
+        content = tags, commitment, pointer
+        if version_in_force(state):
+            labels = load_kinds(state, about.amends, before).labels if about.amends and before else ()
+            kinds = self._kinds(about, tags, labels)
+            if about.amends and before:
+                return AmendRecordOfKinds(about.amends, kinds, *content)
+            if version_in_force(state) < DECLARED[RegisterRecords].since:
+                return RegisterRecordOfKinds(about.patient, kinds, *content)
+            # The record's id then survives a new signature.
+            return RegisterRecords(about.patient, random(SALT_BYTES), (NewRecord(kinds, *content),))
+        category = about.categories[0]
+        if about.amends is None or before is None:
+            return RegisterRecord(about.patient, category, tags, about.year, commitment, pointer)
+        return AmendRecord(about.amends, category, tags, about.year, commitment, pointer)
+
+    def _kinds(self, about: About, tags: tuple[bytes, ...], labels: tuple[tuple[bytes, ...], ...] = ()) -> Kinds:
+        """Return the description of a record for the ledger; ``labels`` are those of the record that it corrects."""
+        # Without the label key, no label can have been added. Then keep the labels of the corrected record.
+        if not tags:
+            labels = ()
+        elif (key := find_label_key(self._data_keys, about.patient)) or marks_in(tags):
+            labels = group_tags(tags, key, labels)
+        first, last = (0 if day in UNDATED else day // 10_000 for day in about.days)
+        return Kinds(about.categories, labels, first, last)
+
+    def completed(self, about: About) -> About:
+        """Leave out categories that the network's protocol version does not have.
+
+        A correction keeps the categories and days of the record that it corrects. Otherwise more people could read it.
+        """
+        if about.categories:
+            version = version_in_force(self._ledger.state)
+            about = replace(about, categories=supported_categories(about.categories, version))
+        before = RECORDS.get(self._ledger.state, about.amends) if about.amends else None
+        if about.amends is None or before is None:
+            return about
+        kinds = load_kinds(self._ledger.state, about.amends, before)
+        known = Details(kinds.categories, days_within(kinds))
+        if acts_for(self._custodian.member, before.custodian, self._ledger.state):
+            # The key of a predecessor may be missing.
+            with suppress(SealError):
+                known = read_details(before, self._data_keys.locate(about.amends, before.pointer, before.commitment))
+        kept = [name for name in known.categories if name not in about.not_about]
+        if "category" in about.overrides:
+            kept = [name for name in kept if name == "genetics"]
+        categories = about.categories
+        if not {*kept} <= {*categories}:
+            categories = in_order((*categories, *kept)) if categories else tuple(kept)
+        days = about.days if "date" in about.overrides else _spanning(known.days, about)
+        return replace(about, categories=categories or ("document",), days=days)
+
+    async def _write(
+        self, file: BlobWriter, sealer: BlobSealer, content: AsyncIterable[bytes], listen: Callable[[bytes], None]
+    ) -> None:
+        waiting = bytearray()
+        async for part in content:
+            listen(part)
+            waiting += sealer.update(part)
+            if len(waiting) >= WRITE_BYTES:
+                await in_thread(file.write, bytes(waiting))
+                waiting.clear()
+        waiting += sealer.finish()
+        if sealer.size_bytes < WRITE_BYTES // 2:
+            file.write(bytes(waiting))  # The writer keeps less than a piece in memory.
+        else:
+            await in_thread(file.write, bytes(waiting))
+
+    def _store(self, owed: Registration, parts: Sequence[tuple[DataKey, BlobWriter]], keep: Callable[[], None]) -> None:
+        is_complete = False
+        try:
+            with self._data_keys.store.together():
+                for record, (data_key, file) in zip(owed.records, parts, strict=True):
+                    self._data_keys.keep(record, data_key)
+                    file.keep()
+                self.registrations.store(owed)
+                keep()
+                is_complete = True
+        except VaultError as error:
+            # After any other failure of the commit, it may be on the disk. Then the large ciphertexts must stay.
+            if not is_complete or isinstance(error, VaultFullError):
+                for data_key, file in parts:
+                    if file.is_kept_file:
+                        with suppress(VaultError):
+                            self._vault.remove(data_key.blob)
+            raise
+
+
+def _spanning(before: tuple[int, int], about: About) -> tuple[int, int]:
+    """Return the days that span a record and its correction. A known end closes an open one."""
+    if about.days == UNDATED or (about.is_written_date and before != UNDATED):
+        return before
+    first = min(filter(None, (before[0], about.days[0])), default=0)
+    return first, about.days[1] if before[1] == DAY_MAX else max(before[1], about.days[1])
+
+
+# --- Several records in one call --------------------------------------------------------------------------------------
+
+
+SALT_BYTES = 32
+# Patient, salt and the lengths of what follows.
+_CALL_BYTES = 80
+
+
+def _grouped(
+    patient: bytes, service_key: bytes, stated: Sequence[tuple[Kinds, tuple[bytes, ...]]], count_max: int
+) -> list[RecordGroup]:
+    """Group new records of a patient by the calls that will register them, in their order."""
+    groups = []
+    for places in _fitting([_record_bytes(*each) for each in stated], count_max):
+        salt = random(SALT_BYTES)
+        ids = joint_ids(service_key, salt, len(places))
+        planned = (PlannedRecord(*stated[place], record) for place, record in zip(places, ids, strict=True))
+        groups.append(RecordGroup(patient, salt, tuple(planned)))
+    return groups
+
+
+def _record_bytes(kinds: Kinds, tags: tuple[bytes, ...]) -> int:
+    """Return the maximum size of one record in a call."""
+    return len(encode(NewRecord(kinds, tags, bytes(32), bytes(POINTER_BYTES_MAX))))
+
+
+def _fitting(sizes_bytes: Sequence[int], count_max: int) -> Iterator[range]:
+    """Yield the places of records that fit into one call, in their order."""
+    first, used_bytes = 0, _CALL_BYTES
+    for place, size_bytes in enumerate(sizes_bytes):
+        if place > first and (used_bytes + size_bytes > ARGUMENTS_BYTES_MAX or place - first == count_max):
+            yield range(first, place)
+            first, used_bytes = place, _CALL_BYTES
+        used_bytes += size_bytes
+    if sizes_bytes:
+        yield range(first, len(sizes_bytes))
+
+
+# --- Records entered in error -----------------------------------------------------------------------------------------
+# The ledger does not show which corrections withdraw a record as entered in error, so the node stores a note of them.
+
+
+_WITHDRAWS = b"withdraws "
+_BY_NEXT = b"withdrawn by the correction of "
+"""The name that earlier releases used. It does not name the correction, so a refused one also marked the next one."""
+_IN_ERROR = "entered-in-error"
+_VERIFICATIONS = {"AllergyIntolerance": "allergyintolerance-verification", "Condition": "condition-ver-status"}
+
+
+def _note_correction(data_keys: DataKeys, record: bytes, corrected: bytes, *, withdraws: bool) -> None:
+    """Store whether a correction withdraws a record. Call it before the ledger can commit the correction.
+
+    Raises:
+        VaultFullError: nothing changed.
+    """
+    if withdraws or data_keys.find_known(_BY_NEXT + corrected):
+        data_keys.keep_known(_WITHDRAWS + record, b"\x01" if withdraws else b"\x00")
+
+
+def is_withdrawal(data_keys: DataKeys, record: bytes, corrected: bytes) -> bool:
+    """Tell whether a correction says that the record was entered in error."""
+    noted = data_keys.find_known(_WITHDRAWS + record)
+    return (data_keys.find_known(_BY_NEXT + corrected) if noted is None else noted) == b"\x01"
+
+
+def copy_withdrawal(data_keys: DataKeys, old: bytes, new: bytes, to: DataKeys | None = None) -> None:
+    """Copy the note about a correction to its new id, or ``to`` the store of a successor."""
+    if noted := data_keys.find_known(_WITHDRAWS + old):
+        (to or data_keys).keep_known(_WITHDRAWS + new, noted)
+
+
+def adopt_withdrawal(own: DataKeys, old: DataKeys, versions: tuple[bytes, ...], record: bytes) -> None:
+    """Take over a predecessor's note that one of a record's ``versions`` withdraws the one before."""
+    place = versions.index(record)
+    if place and is_withdrawal(old, record, versions[place - 1]):
+        _note_correction(own, record, versions[place - 1], withdraws=True)
+
+
+def withdrawal_of(content: bytes) -> bytes:
+    """Return a resource in JSON with the status "entered in error". For any other content, return a line of text."""
+    try:
+        elements = msgspec.json.decode(as_utf8(content)[0], type=dict[str, msgspec.Raw])
+        kind = msgspec.json.decode(elements["resourceType"], type=str)
+    except (msgspec.DecodeError, ValueError, KeyError, RecursionError):
+        kind, elements = "Binary", {}
+    if kind == "Binary":
+        return b"This record was entered in error."
+    if kind not in _VERIFICATIONS:
+        return msgspec.json.encode({**elements, "status": _IN_ERROR})
+    # FHIR forbids a clinical status beside this one.
+    elements.pop("clinicalStatus", None)
+    coding = {"system": f"http://terminology.hl7.org/CodeSystem/{_VERIFICATIONS[kind]}", "code": _IN_ERROR}
+    return msgspec.json.encode({**elements, "verificationStatus": {"coding": [coding]}})

@@ -1,0 +1,35 @@
+"""The names of usual codes, from published tables. ``scripts/make_code_names.py`` writes the file that has them."""
+
+from collections.abc import Collection
+from functools import cache
+from pathlib import Path
+
+import msgspec
+
+from node.hospital.research.codes import RESULT_NAMES
+
+
+class _Table(msgspec.Struct):
+    credit: str
+    names: dict[str, str]
+
+
+class _File(msgspec.Struct):
+    tables: dict[str, _Table]
+
+
+@cache
+def _tables() -> dict[str, _Table]:
+    published = msgspec.json.decode(Path(__file__).with_name("code_names.json").read_bytes(), type=_File).tables
+    return published | {"caretrace": _Table("CareTrace's words for results.", RESULT_NAMES)}
+
+
+def name_of(term: str) -> tuple[str, str] | None:
+    """Return the name of a code such as ``loinc:4548-4``, and its table; None if no table has it."""
+    key = term.partition(".")[0] if term.startswith("icd10:") else term
+    return next(((table.names[key], name) for name, table in _tables().items() if key in table.names), None)
+
+
+def credits_for(tables: Collection[str]) -> dict[str, str]:
+    """Return the source and the licence of some tables."""
+    return {name: table.credit for name, table in _tables().items() if name in tables}

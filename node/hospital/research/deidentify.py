@@ -1,0 +1,380 @@
+"""Builds what a study gets of a record, its view: a new resource with only the elements on an allow list.
+
+No text of the source is copied. Each value is a code of a known system, a word from a closed list, a unit, a rounded
+number or a date. This module does no I/O, so wallets use it too.
+"""
+
+import hmac
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import date, timedelta
+from decimal import Context, Decimal
+from typing import Any
+
+import msgspec
+
+from caretrace.protocol.study import Dates
+from node.formats.analysis.classification import is_withdrawn
+from node.formats.fhir.elements import FhirError, definition_of, parse_span_ms, values_at
+from node.formats.fhir.file_formats import in_r4, resource_in
+from node.hospital.research.codes import LOINC, NEWER_SYSTEMS, SNOMED, SYSTEMS, known_system, result_code, valid_code
+from node.hospital.research.units import PER_YEAR, UCUM, valid_unit, without_notes
+
+Resource = dict[str, Any]
+LocalCodes = Mapping[tuple[str, str], str]
+"""A hospital's LOINC codes for its own codes, by system and code. An empty system means any."""
+
+to_json = msgspec.json.Encoder(decimal_format="number").encode
+
+# --- The allow list ---------------------------------------------------------------------------------------------------
+# An element's type in R4 decides how it is rewritten. There is no way to rewrite a string, a name or an attachment, so
+# adding one to this list passes nothing on.
+
+
+_VALUE = "valueQuantity valueCodeableConcept valueBoolean valueInteger valueRatio valueRange"
+_WHEN = "effectiveDateTime effectivePeriod"
+_STATES = "clinicalStatus verificationStatus"
+_LIST = {
+    "Observation": f"status category code {_WHEN} {_VALUE} interpretation referenceRange component",
+    "Observation.referenceRange": "low high",
+    "Observation.component": f"code {_VALUE} interpretation",
+    "DiagnosticReport": f"status code {_WHEN} conclusionCode",
+    "Condition": f"{_STATES} category code onsetDateTime onsetPeriod abatementDateTime recordedDate",
+    "AllergyIntolerance": f"{_STATES} type category criticality code onsetDateTime recordedDate",
+    "Procedure": "status code performedDateTime performedPeriod",
+    "Immunization": "status vaccineCode occurrenceDateTime",
+    "MedicationRequest": "status intent doNotPerform medicationCodeableConcept authoredOn",
+    "MedicationStatement": f"status medicationCodeableConcept {_WHEN}",
+    "MedicationAdministration": f"status medicationCodeableConcept {_WHEN}",
+    "Encounter": "status class type period",
+    "Period": "start end",
+    "Ratio": "numerator denominator",
+    "Range": "low high",
+}
+ALLOWED = {name: tuple(elements.split()) for name, elements in _LIST.items()}
+TYPES = tuple(name for name in ALLOWED if "." not in name and name not in ("Period", "Ratio", "Range"))
+CODED_BY = ("code", "vaccineCode", "medicationCodeableConcept", "type")
+# Without one of these, a refuted diagnosis would read like a true one.
+_MODIFIERS = ("status", "verificationStatus", "doNotPerform")
+
+RECORD_BYTES_MAX = 1 << 20
+"""Larger records are letters or pictures, and are not opened."""
+AGE_MAX = 89
+SHIFT_DAYS_MAX = 365
+_AGE_LIMITS = {unit: AGE_MAX * count for unit, count in PER_YEAR.items()}
+_UNITLESS_MAX = 1000
+_CODE_LENGTH_MAX = 64
+_NAME_BYTES_MAX = 200
+_DIGITS = Context(prec=4)
+_NUMBER = re.compile(r"-?\d{1,18}(\.\d{1,24})?([eE][+-]?\d{1,2})?", re.ASCII)
+# A comma before three digits may separate thousands, so that is no number.
+_NUMBER_IN_WORDS = re.compile(r"\s*([<>]=?|[≤≥])?\s*(-?\d{1,9}(?:\.\d{1,9}|,\d\d?)?)(?:\s+(\S{1,24}))?\s*", re.ASCII)
+_AGE_CODES = frozenset({"30525-0", "21612-7", "29553-5", "21611-9", "63932-8", "397669002", "424144002"})
+_AGE_WORD = re.compile(r"\b(?:age|alter|lebensalter)\b", re.IGNORECASE)
+
+UNIT_PREFIX = "unit:"
+"""Marks a unit that did not pass, among the ``names``."""
+NO_VIEW = "records of a type without a view, such as letters and pictures"
+
+
+# --- Views ------------------------------------------------------------------------------------------------------------
+
+
+def keyed(secret: bytes, *parts: bytes) -> bytes:
+    """Derive a value from the secret that a patient has for one study."""
+    return hmac.digest(secret, b"CARETRACE/study-view/1" + b"\0".join(parts), "sha256")
+
+
+def pseudonym_of(secret: bytes) -> str:
+    """Return a patient's name in one study. It begins with a letter, so that no program reads it as a number."""
+    return "p" + keyed(secret, b"pseudonym")[:8].hex()
+
+
+def source_in(content: bytes) -> Resource:
+    """Return the resource in a record; an empty one if there is none, or if two readers would read it differently."""
+    try:
+        return in_r4(resource_in(content) or {})
+    except FhirError:
+        return {}
+
+
+class Deidentifier:
+    """Rewrites the records of one patient for one study.
+
+    Attributes:
+        left_out: how often something that the study might miss was not passed on, by reason.
+        names: the codes that passed, with the hospital's names for them, and the units that did not. Only those of
+            many patients are given out.
+    """
+
+    def __init__(
+        self,
+        secret: bytes,
+        dates: Dates,
+        today: date,
+        numbers: Iterable[str] = (),
+        local: LocalCodes | None = None,
+        born: str = "",
+    ) -> None:
+        """The patient's ``numbers`` do not pass, even in the place of a code. Nor does the day of birth, ``born``."""
+        self._born = born
+        self._secret, self._dates, self._today, self._local = secret, dates, today, local or {}
+        self._shift = timedelta(1 + int.from_bytes(keyed(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
+        self._numbers = {digits for each in numbers if len(digits := _digits(each.rpartition("|")[2])) >= 5}
+        self.pseudonym = pseudonym_of(secret)
+        self.left_out = Counter[str]()
+        self.names = set[tuple[str, str]]()
+
+    def view(self, record: bytes, source: Resource) -> Resource | None:
+        """Return the view of a record, which is named by its first version; None if it has no view."""
+        kind = source.get("resourceType")
+        if kind not in TYPES:
+            self.left_out[NO_VIEW] += 1
+            return None
+        if is_withdrawn(source):
+            self.left_out["records that were entered in error"] += 1
+            return None
+        if source.get("focus"):
+            self.left_out["results about somebody or something else, such as a donor"] += 1
+            return None
+        view = self._element(with_contained_medicine(source), kind) or {}
+        if _is_modified(source) or any(name in source and name not in view for name in _MODIFIERS):
+            self.left_out["records with an unknown status or modifier"] += 1
+            return None
+        if not codes_of(view) and kind != "Encounter":
+            self.left_out["records without a code of a known system"] += 1
+            return None
+        # An Encounter and the references to it get the same id.
+        is_visit = kind == "Encounter" and "id" in source
+        own = self._id(b"visit", str(source["id"])) if is_visit else self._id(b"record", record.hex())
+        view = {"resourceType": kind, "id": own, _subject(kind): {"reference": f"Patient/{self.pseudonym}"}, **view}
+        visit = next(values_in(source, "encounter.reference", "context.reference"), None)
+        if isinstance(visit, str) and kind != "Encounter":
+            element = "context" if kind in ("MedicationStatement", "MedicationAdministration") else "encounter"
+            view[element] = {"reference": "Encounter/" + self._id(b"visit", id_in(visit))}
+        return view
+
+    def single_view(self, record: bytes, source: Resource) -> bytes | None:
+        """Return a view as JSON, for a reader who knows the patient's DID. So it has no pseudonym, and no visit."""
+        view = self.view(record, source)
+        if view is None:
+            return None
+        kept = {name: value for name, value in view.items() if name not in ("encounter", "context")}
+        return to_json(kept | {_subject(view["resourceType"]): {"type": "Patient"}})
+
+    def _id(self, kind: bytes, text: str) -> str:
+        return "x" + keyed(self._secret, kind, text.encode(errors="replace"))[:8].hex()
+
+    def _element(self, source: Resource, kind: str) -> Resource | None:
+        defined, view = definition_of(kind), Resource()
+        assert defined is not None, "the allow list names types of R4"
+        has_result = "valueQuantity" in ALLOWED[kind]
+        source = _with_coded_result(_with_number(source)) if has_result else source
+        if "effectiveInstant" in source:
+            source = {"effectiveDateTime": source["effectiveInstant"]} | source
+        for name in filter(source.__contains__, ALLOWED[kind]):
+            element = defined.elements[name]
+            found = (self._value(each, element.type, element.codes) for each in values_at(source, name))
+            if values := [each for each in found if each is not None]:
+                view[name] = values if element.is_list else values[0]
+        if has_result and _tells_high_age(source, view):
+            view = {name: value for name, value in view.items() if not name.startswith("value")}
+        if has_result and (
+            lost := next((name for name in source if name.startswith("value") and name not in view), "")
+        ):
+            is_number = lost in ("valueQuantity", "valueInteger", "valueRange")
+            self.left_out[
+                "numbers with an unknown unit, or that may identify" if is_number else "results in words"
+            ] += 1
+        return view or None
+
+    def _value(self, value: Any, kind: str, words: frozenset[str]) -> Any:
+        match kind:
+            case "code":
+                return value if isinstance(value, str) and value in words else None
+            case "boolean":
+                return {"true": True, "false": False}.get(str(value).lower())
+            case "integer":
+                number = _number(value, "")
+                return None if number is None else int(number)
+            case "dateTime":
+                day = self._date(str(value))
+                if day is None:
+                    self.left_out["dates that are not valid, or that tell a high age or a birthday"] += 1
+                return day
+        return self._complex(value, kind) if isinstance(value, dict) else None
+
+    def _complex(self, value: Resource, kind: str) -> Resource | None:
+        match kind:
+            case "Quantity":
+                return self._quantity(value)
+            case "Coding":
+                return self._coding(value)
+            case "CodeableConcept":
+                found = (self._coding(each) for each in values_at(value, "coding") if isinstance(each, dict))
+                codings = {(each["system"], each["code"]): each for each in found if each}
+                return {"coding": list(codings.values())} if codings else None
+        view = self._element(value, kind) if kind in ALLOWED else None
+        return None if kind in ("Ratio", "Range") and len(view or ()) < _stated_parts(value, kind) else view
+
+    def _quantity(self, source: Resource) -> Resource | None:
+        written = [str(source[name])[:_CODE_LENGTH_MAX] for name in ("code", "unit") if name in source] or [""]
+        unit = next((each for each in map(valid_unit, written) if each is not None), None)
+        if unit is None:
+            self.names.add((UNIT_PREFIX + written[0].encode(errors="replace").decode(), ""))
+            return None
+        value, comparator = _number(source.get("value"), without_notes(unit)), source.get("comparator")
+        if value is None or comparator not in (None, "<", "<=", ">=", ">"):
+            return None
+        view: Resource = {"value": value, **({"comparator": comparator} if comparator else {})}
+        return view | ({"unit": unit, "system": UCUM, "code": unit} if unit else {})
+
+    def _coding(self, source: Resource) -> Resource | None:
+        address, typed = str(source.get("system", "")), str(source.get("code", ""))[:_CODE_LENGTH_MAX]
+        system = known_system(address)
+        if system is None:
+            mapped = self._local.get((address, typed)) or self._local.get(("", typed))
+            return {"system": LOINC, "code": mapped} if mapped else None
+        code = valid_code(system, typed)
+        if code is None or (self._numbers and _digits(code) in self._numbers):
+            self.left_out["codes that are not valid"] += 1
+            return None
+        if (prefix := SYSTEMS[system].prefix) and isinstance(name := source.get("display"), str):
+            self.names.add((prefix + code, name.encode(errors="replace")[:_NAME_BYTES_MAX].decode(errors="ignore")))
+        return {"system": system, "code": code}
+
+    def _date(self, text: str) -> str | None:
+        try:
+            if self._dates == "exact":
+                parse_span_ms(text, "")
+            day = date.fromisoformat(text[:10] if len(text) >= 10 else (text + "-01-01")[:10])
+        except (ValueError, FhirError):
+            return None
+        # An event of 95 years ago would tell an age that the band hides.
+        if not -1 <= self._today.year - day.year <= AGE_MAX:
+            return None
+        if self._dates == "exact":
+            return None if day.isoformat() == self._born[:10] and len(text) >= 10 else re.sub(r"\.\d+", "", text)
+        return str(day.year) if self._dates == "year" or len(text) < 10 else (day - self._shift).isoformat()
+
+
+def _number(value: Any, unit: str) -> Decimal | None:
+    """Four digits are enough for a measurement, and too few for a hospital number or a phone number."""
+    if not _NUMBER.fullmatch(str(value)):
+        return None
+    number = Decimal(str(value))
+    if (abs(number) >= _UNITLESS_MAX and unit in ("", "1")) or (unit in PER_YEAR and number > _AGE_LIMITS[unit]):
+        return None
+    return Decimal(f"{_DIGITS.plus(number):f}")
+
+
+def _digits(text: str) -> str:
+    return re.sub(r"[^0-9]", "", text).lstrip("0")
+
+
+def _subject(kind: str) -> str:
+    return "patient" if kind in ("Immunization", "AllergyIntolerance") else "subject"
+
+
+def _is_modified(source: Resource) -> bool:
+    return any(values_in(source, "modifierExtension", "component.modifierExtension"))
+
+
+def _stated_parts(source: Resource, kind: str) -> int:
+    """Return how many numbers a ratio or a range must keep. With one less, it would say something else."""
+    return 2 if kind == "Ratio" else len(source.keys() & {"low", "high"})
+
+
+def _tells_high_age(source: Resource, view: Resource) -> bool:
+    """Tell whether a result is an age that has no unit, and may be above the limit."""
+    quantities = values_in(view, "valueQuantity", "valueRange.low", "valueRange.high")
+    numbers = [each["value"] for each in quantities if without_notes(each.get("code", "")) in ("", "1")]
+    if max([*numbers, view.get("valueInteger", 0)]) <= AGE_MAX:
+        return False
+    codes = {str(each).strip() for each in values_in(source, "code.coding.code")}
+    names = " ".join(map(str, values_in(source, "code.text", "code.coding.display")))
+    return bool(codes & _AGE_CODES or _AGE_WORD.search(names))
+
+
+def _with_number(source: Resource) -> Resource:
+    """Read a result such as "139" or "< 0.5 mg/L" as a quantity."""
+    found = _NUMBER_IN_WORDS.fullmatch(str(source.get("valueString", "")))
+    if found is None or (found[3] and not valid_unit(found[3])):
+        return source
+    comparator = {"≤": "<=", "≥": ">="}.get(found[1], found[1])
+    quantity = {"value": found[2].replace(",", "."), "comparator": comparator, "unit": found[3] or ""}
+    return {name: value for name, value in source.items() if name != "valueString"} | {"valueQuantity": quantity}
+
+
+def _with_coded_result(source: Resource) -> Resource:
+    """Give a result such as "negative" its code, unless it has one of a known system."""
+    concept = "valueCodeableConcept"
+    if "valueString" not in source and concept not in source:
+        return source
+    if any(known_system(str(each)) for each in values_at(source, f"{concept}.coding.system")):
+        return source
+    texts = values_in(source, "valueString", f"{concept}.text", f"{concept}.coding.display")
+    codes = {result_code(str(each)) for each in texts}
+    if len(codes) != 1 or None in codes:
+        return source
+    kept = {name: value for name, value in source.items() if name != "valueString"}
+    return kept | {concept: {"coding": [{"system": SNOMED, "code": codes.pop()}]}}
+
+
+def with_contained_medicine(source: Resource) -> Resource:
+    """Give a prescription the code of the Medication that it contains."""
+    named = medicine_named_by(source)
+    contained = (each for each in values_at(source, "contained") if isinstance(each, dict)) if named else ()
+    return with_medicine(source, next((each for each in contained if named == f"#{each.get('id')}"), None))
+
+
+def medicine_named_by(source: Resource) -> str:
+    """Return a prescription's reference to a Medication; empty if it has none."""
+    return str(next(values_at(source, "medicationReference.reference"), ""))
+
+
+def with_medicine(source: Resource, medicine: Resource | None) -> Resource:
+    """Put the code of a Medication in the place of the reference to it."""
+    return source | {"medicationCodeableConcept": medicine.get("code")} if medicine else source
+
+
+def id_in(reference: str) -> str:
+    """Return the id in a reference such as ``Encounter/7/_history/2`` or ``urn:uuid:…``."""
+    return re.split("[/:]", reference.partition("/_history/")[0])[-1]
+
+
+# --- Reading views ----------------------------------------------------------------------------------------------------
+
+
+def values_in(resource: Resource, *paths: str) -> Iterator[Any]:
+    """Yield the values at several paths, in their order."""
+    return (each for path in paths if path.partition(".")[0] in resource for each in values_at(resource, path))
+
+
+def terms_at(view: Resource, *paths: str) -> list[str]:
+    """Return the codes at some paths of a view, such as ``loinc:4548-4``."""
+    concepts = (each for each in values_in(view, *paths) if isinstance(each, dict))
+    codings = (coding for each in concepts for coding in each.get("coding", [each]))
+    return [SYSTEMS[each["system"]].prefix + each["code"] for each in codings]
+
+
+def codes_of(view: Resource) -> list[str]:
+    """Return the codes that say what a view is about."""
+    return terms_at(view, *CODED_BY)
+
+
+def for_older_programs(view: Resource) -> Resource | None:
+    """Return a view without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
+
+    def older(value: Any) -> Any:
+        if isinstance(value, list):
+            return [kept for kept in map(older, value) if kept is not None] or None
+        if not isinstance(value, dict):
+            return value
+        if value.get("system") in NEWER_SYSTEMS:
+            return None
+        return {name: kept for name, each in value.items() if (kept := older(each)) is not None} or None
+
+    kept: Resource = older(view)
+    return kept if codes_of(kept) or kept["resourceType"] == "Encounter" else None

@@ -1,0 +1,199 @@
+"""What custodians send a researcher: views of records, signed by the custodian and sealed to the researcher.
+
+A view cannot match the commitment of its record, so its custodian's signature takes that place. This module does no
+I/O, so wallets use it too. docs/spec/studies.md describes the bytes.
+"""
+
+import zlib
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from decimal import Decimal
+from hashlib import sha256
+from typing import Annotated, Any, Self, TypeVar
+
+import msgspec
+from nacl.exceptions import CryptoError
+from nacl.secret import Aead
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.keys.encryption import open_research, seal_research
+from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
+from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from node.hospital.research.deidentify import for_older_programs, keyed, pseudonym_of, to_json
+
+T = TypeVar("T", bound=Value)
+
+SEALED_BYTES_MAX = 3 << 19
+_SIGNATURE_BYTES = 64
+
+
+class SingleView(Value, frozen=True, tag="view"):
+    """The view of the record with this commitment, as JSON."""
+
+    commitment: Bytes32
+    content: bytes
+
+
+def seal_signed(reader: bytes, service_seed: bytes, chain_id: bytes, subject: bytes, message: Value) -> bytes:
+    """Sign a message about a study or a permit, and seal it to a researcher's X25519 key."""
+    body = encode(message)
+    return seal_research(reader, sign(service_seed, _preimage(chain_id, subject, body)) + body, b"data" + subject)
+
+
+def open_signed(
+    key: bytes, service_keys: Iterable[bytes], chain_id: bytes, subject: bytes, sealed: bytes, form: type[T]
+) -> T:
+    """Open a message that one of some members has signed.
+
+    Raises:
+        SealError, DecodeError: it is for somebody else, is malformed, or none of these keys has signed it.
+    """
+    content = open_research([key], sealed, b"data" + subject)
+    signature, body = content[:_SIGNATURE_BYTES], content[_SIGNATURE_BYTES:]
+    for service_key in service_keys:
+        with suppress(SignatureError):
+            verify_signature(service_key, _preimage(chain_id, subject, body), signature)
+            return Form(form, SEALED_BYTES_MAX).decode(body)
+    raise DecodeError("signature.invalid", "the custodian has not signed it")
+
+
+def _preimage(chain_id: bytes, subject: bytes, body: bytes) -> bytes:
+    return b"CARETRACE/study-data/1" + chain_id + subject + sha256(body).digest()
+
+
+# --- Exports ----------------------------------------------------------------------------------------------------------
+# The command chooses a ``nonce``, and each answer repeats it. So no node can pass off an earlier answer as a new one.
+
+
+Pseudonym = Annotated[str, msgspec.Meta(pattern=r"\Ap[0-9a-f]{16}\Z")]
+_VIEWS_BYTES_MAX = 32 << 20
+_GAP = "gap:"
+_ONLY_NEWER = "records with codes that only a newer CareTrace reads"
+
+
+class LinesWritten(Value, frozen=True, tag="lines"):
+    """A hospital has written the lines of its possible participants before ``next``, of ``count``; None: of all."""
+
+    nonce: Bytes16
+    start: Uint
+    next: Uint | None
+    count: Uint
+
+
+class RollLine(Value, frozen=True):
+    """A patient who had a line of an export, and has not left the study since.
+
+    ``line_ms`` is the time of their valid line, 0 if they need a new one, and None if they do not take part now.
+    """
+
+    pseudonym: Pseudonym
+    line_ms: Uint | None
+
+
+class Roll(Value, frozen=True, tag="roll"):
+    """A hospital's patients from the place ``start`` of the export list on, and the members that have their records."""
+
+    nonce: Bytes16
+    start: Uint
+    next: Uint | None
+    lines: tuple[RollLine, ...]
+    custodians: tuple[MemberName, ...]
+
+
+class PatientViews(msgspec.Struct):
+    """What one custodian has about one patient.
+
+    Programs of 0.6.0 read only ``resources``. A view in ``newer`` has codes that they do not know, and replaces the
+    one with its id.
+    """
+
+    age: str
+    sex: str
+    resources: list[dict[str, Any]]
+    left_out: dict[str, int]
+    newer: list[dict[str, Any]] = []
+
+    @classmethod
+    def of(cls, age: str, sex: str, views: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
+        """Pack views so that older programs can read what they know, and are told of the rest."""
+        pairs = [(view, for_older_programs(view)) for view in views]
+        resources, newer = [old for _, old in pairs if old], [view for view, old in pairs if view != old]
+        unread = {_ONLY_NEWER: len(views) - len(resources)} if len(views) > len(resources) else {}
+        return cls(age, sex, resources, {**left_out, **unread}, newer)
+
+    @property
+    def views(self) -> list[dict[str, Any]]:
+        """All views, with all their codes."""
+        replaced = {str(view.get("id")) for view in self.newer}
+        return [*(view for view in self.resources if str(view.get("id")) not in replaced), *self.newer]
+
+    @property
+    def reasons(self) -> dict[str, int]:
+        """How often something is not in ``views``, by reason."""
+        return {reason: count for reason, count in self.left_out.items() if reason != _ONLY_NEWER}
+
+
+class LockedViews(Value, frozen=True):
+    """Views under a key with one share for each criterion, and the shares of the criteria that are met here."""
+
+    pseudonym: Pseudonym
+    shares: tuple[Bytes32 | None, ...]
+    locked: bytes
+
+
+class Part(Value, frozen=True, tag="part"):
+    """A custodian's patients after a pseudonym, in their order, and the names that many of them have for a code.
+
+    Programs of 0.6.0 reject another field, and ignore names that they do not need. So ``names`` also has the gaps.
+    """
+
+    nonce: Bytes16
+    after: str
+    next: Pseudonym | None
+    patients: tuple[LockedViews, ...]
+    names: tuple[tuple[str, str], ...]
+
+    def gaps(self, member: str) -> Iterator[tuple[RecordGap, int]]:
+        """Yield what the custodian may lack, and for how many of these patients."""
+        for name, count in self.names:
+            if name.startswith(_GAP):
+                cause, *types = name.removeprefix(_GAP).split(" ")
+                yield RecordGap(member=member, cause=cause, types=types), int(count) if count.isdecimal() else 1
+
+
+def gap_names(gaps: Iterable[Iterable[RecordGap]]) -> tuple[tuple[str, str], ...]:
+    """Return the gaps of some patients as ``names`` of a part."""
+    counts = Counter(name for own in gaps for name in {" ".join((_GAP + each.cause, *each.types)) for each in own})
+    return tuple((name, str(count)) for name, count in sorted(counts.items()))
+
+
+_PATIENT_VIEWS = msgspec.json.Decoder(PatientViews, float_hook=Decimal)
+
+
+def lock_views(secret: bytes, version: int, views: PatientViews, met: Sequence[bool]) -> LockedViews:
+    """Encrypt views so that they open only if each criterion is met somewhere. No custodian learns if they do."""
+    shares = [keyed(secret, b"criterion", encode((version, number))) for number in range(len(met))]
+    given = tuple(share if is_met else None for share, is_met in zip(shares, met, strict=True))
+    return LockedViews(pseudonym_of(secret), given, bytes(_cipher(shares).encrypt(zlib.compress(to_json(views)))))
+
+
+def unlock_views(locked: Mapping[str, LockedViews], criteria: int) -> dict[str, PatientViews] | None:
+    """Open what the custodians have about one patient, by member; None if a criterion is met nowhere.
+
+    Raises:
+        DecodeError: a custodian has sent something malformed.
+    """
+    try:
+        shares = [next(filter(None, (each.shares[n] for each in locked.values())), b"") for n in range(criteria)]
+        if not all(shares):
+            return None
+        packed = {member: _cipher(shares).decrypt(each.locked) for member, each in locked.items()}
+        texts = {member: zlib.decompressobj().decompress(each, _VIEWS_BYTES_MAX) for member, each in packed.items()}
+        return {member: _PATIENT_VIEWS.decode(text) for member, text in texts.items()}
+    except (CryptoError, IndexError, zlib.error, msgspec.DecodeError) as error:
+        raise DecodeError("bytes.malformed", str(error)) from None
+
+
+def _cipher(shares: Sequence[bytes]) -> Aead:
+    return Aead(sha256(b"CARETRACE/study-criteria/1" + b"".join(shares)).digest())

@@ -1,0 +1,187 @@
+"""Carries the requests of an export between members, and checks who may make them (docs/spec/studies.md).
+
+The researcher's node asks each patient's hospital for lines and for its roll, and each custodian for parts. A custodian
+asks the patients' hospitals for their secrets. Answers to the researcher are signed and sealed.
+"""
+
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, Uint, Value, encode
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.refusals import refusal_of
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.records.access import Gatekeeper
+from node.hospital.research.deidentify import pseudonym_of
+from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, Part, seal_signed
+from node.hospital.research.export_lines import PLACES_TOGETHER, ExportLines, hospitals_of
+from node.hospital.research.export_parts import ExportedPatient, ExportParts
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import PEOPLE, STUDIES, StudyEntry, acts_for
+from node.ledger.contracts.signers import validity
+from node.ledger.contracts.study import hospital_of
+from node.ledger.contracts.study_export import EXPORT_LENGTHS, researcher_of, why_closed
+
+log = logging.getLogger("caretrace.custody")
+
+RUNS_KEPT = 4
+COPYING_S = 10.0
+"""How long an export waits for the EHR. The copying goes on, so a later export gets more."""
+
+CopyFiles = Callable[[Sequence[bytes], Collection[str], float], Awaitable[Mapping[bytes, Sequence[RecordGap]]]]
+
+
+class ExportRequest(Value, frozen=True):
+    """Asks for one step of an export. A part begins ``after`` a pseudonym, and the other steps at ``start``."""
+
+    step: Literal["lines", "roll", "part", "secrets"]
+    study: Bytes32
+    height: Uint
+    nonce: Bytes16
+    start: Uint = 0
+    after: Annotated[str, msgspec.Meta(max_length=17)] = ""
+
+
+class ExportAnswer(Value, frozen=True, tag="answer"):
+    """The bytes of an answer, and the height that the asking node needs to use them."""
+
+    data: bytes
+    height: Uint
+
+
+EXPORT_SERVICE: PeerService[ExportRequest, ExportAnswer | PeerRefusal] = PeerService(
+    "custody.study-export", Form(ExportRequest, 128), Form(ExportAnswer | PeerRefusal, SEALED_BYTES_MAX + 128), 120.0
+)
+_Secrets = tuple[tuple[Bytes32, Bytes32], ...]
+_SECRETS: Form[_Secrets] = Form(_Secrets, PLACES_TOGETHER * 72)
+
+
+class Exports:
+    """Answers for this member's patients and records, and asks other members for a researcher here.
+
+    Attributes:
+        copy_files: copies some categories of patients' files from the hospital's EHR, and returns what they still lack.
+    """
+
+    def __init__(
+        self,
+        context: MemberContext,
+        gatekeeper: Gatekeeper,
+        lines: ExportLines,
+        parts: ExportParts,
+        foreseen: Callable[[], StateReader],
+    ) -> None:
+        """``foreseen`` returns the state after the withdrawals and exclusions that are still pending."""
+        self._context = context
+        self._gatekeeper = gatekeeper
+        self._lines = lines
+        self._parts = parts
+        self._foreseen = foreseen
+        self.copy_files: CopyFiles | None = None
+        self._runs = OrderedDict[tuple[bytes, bytes], list[ExportedPatient]]()
+
+    async def ask(self, member: str, request: ExportRequest) -> bytes:
+        """Return a member's answer.
+
+        Raises:
+            WithheldError: it refuses, or does not answer.
+        """
+        if member == self._context.member:
+            return await self._answer(member, request)
+        answer = await EXPORT_SERVICE.ask(self._context.peers, member, request)
+        if answer is None:
+            raise WithheldError("research.unreachable", f"no answer from {member}")
+        if isinstance(answer, PeerRefusal):
+            raise WithheldError(answer.code, f"{member}: {answer.detail}")
+        await self._gatekeeper.be_ready(answer.height)
+        return answer.data
+
+    @EXPORT_SERVICE.handler
+    async def on_request(self, peer: str, request: ExportRequest) -> ExportAnswer | PeerRefusal:
+        """Answer another member."""
+        try:
+            return ExportAnswer(await self._answer(peer, request), self._context.ledger.head.header.height)
+        except WithheldError as error:
+            return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+
+    async def _answer(self, peer: str, request: ExportRequest) -> bytes:
+        await self._gatekeeper.be_ready(request.height)
+        state = self._foreseen()
+        study = self._permitted(peer, request, state)
+        about = (request.study, study, request.start)
+        try:
+            match request.step:
+                case "secrets":
+                    return encode(await in_thread(self._lines.secrets, state, *about, peer, reads_only=True))
+                case "lines":
+                    message: Value = await self._lines.write(*about, request.nonce)
+                case "roll":
+                    message = await in_thread(self._lines.roll, state, *about, request.nonce, reads_only=True)
+                case _:
+                    message = await self._part(peer, request, study)
+        except VaultError as error:
+            log.error("cannot answer for an export: %s", error)
+            raise WithheldError(error.code, "the vault cannot be read; its operator was notified") from None
+        custodian, reader = self._context.custodian, researcher_of(self._context.state, study).sealing_key
+        return seal_signed(reader, custodian.service_seed, custodian.chain_id, request.study, message)
+
+    def _permitted(self, peer: str, request: ExportRequest, state: StateReader) -> StudyEntry:
+        study, now_s = STUDIES.get(state, request.study), self._context.now_s()
+        if study is None:
+            code = "study.not_found"
+        elif request.step != "secrets" and not acts_for(peer, study.member, state):
+            code = "access.other_member"
+        elif request.step == "roll":
+            # Withdrawals must reach a study after its end too.
+            code = validity(researcher_of(state, study), now_s, state)
+        else:
+            code = why_closed(state, study, now_s)
+        if code or study is None:
+            raise WithheldError(code, refusal_of(code).words)
+        return study
+
+    async def _part(self, peer: str, request: ExportRequest, study: StudyEntry) -> Part:
+        patients = await self._patients(request, study)
+        about = (request.study, study, patients, request.after, request.nonce)
+        part = await in_thread(self._parts.part, self._foreseen(), *about, reads_only=True)
+        # Check again: meanwhile a patient may have withdrawn, or the study may have been stopped.
+        state, built = self._foreseen(), {each.pseudonym for each in part.patients}
+        study = self._permitted(peer, request, state)
+        still = (each for each in patients if each.pseudonym in built)
+        released = {each.pseudonym for each in still if self._parts.is_released(state, request.study, study, each)}
+        if part.next is None:
+            self._runs.pop((request.study, request.nonce), None)
+        return replace(part, patients=tuple(each for each in part.patients if each.pseudonym in released))
+
+    async def _patients(self, request: ExportRequest, study: StudyEntry) -> list[ExportedPatient]:
+        """Return this custodian's patients in the order of their pseudonyms. They are kept for the next parts."""
+        run, state = (request.study, request.nonce), self._context.state
+        if run in self._runs:
+            return self._runs[run]
+        found, height = dict[bytes, ExportedPatient](), self._context.ledger.head.header.height
+        for hospital in await in_thread(hospitals_of, state, request.study, study, reads_only=True):
+            for start in range(0, EXPORT_LENGTHS.get(state, request.study), PLACES_TOGETHER):
+                data = await self.ask(hospital, ExportRequest("secrets", request.study, height, request.nonce, start))
+                try:
+                    secrets = _SECRETS.decode(data)
+                except DecodeError:
+                    raise WithheldError("research.unreachable", f"the answer of {hospital} is malformed") from None
+                # Attack: a hospital gives a secret of its own for another hospital's patient.
+                own = (
+                    each for each in secrets if PEOPLE.get(state, each[0]) and hospital_of(state, each[0]) == hospital
+                )
+                found |= {did: ExportedPatient(pseudonym_of(secret), did, secret, hospital) for did, secret in own}
+        gaps = await self.copy_files([*found], study.terms.categories, COPYING_S) if self.copy_files else {}
+        self._runs[run] = patients = sorted(each._replace(gaps=gaps.get(did, ())) for did, each in found.items())
+        if len(self._runs) > RUNS_KEPT:
+            self._runs.popitem(last=False)
+        return patients

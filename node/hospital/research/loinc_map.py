@@ -1,0 +1,134 @@
+"""Reads a hospital's table of LOINC codes for its own codes: a CSV file, or a FHIR ConceptMap."""
+
+import csv
+import json
+import logging
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+from node.formats.fhir.elements import values_at
+from node.formats.fhir.file_formats import as_utf8
+from node.formats.xlsx import WorkbookError, is_workbook, only_sheet, visible_files
+from node.hospital.research.codes import LOINC, known_system, valid_code
+from node.hospital.research.deidentify import LocalCodes
+
+log = logging.getLogger("caretrace.custody")
+
+FILE_BYTES_MAX = 16 << 20
+_SHEET_CHARS_MAX = 16 << 20
+_HEADER_ROWS_MAX = 20
+_COLUMNS = {
+    "loinc": ("loinc", "loinccode", "loincnum", "loincnumber", "targetcode", "target"),
+    "code": ("code", "localcode", "local", "owncode", "testcode", "sourcecode", "source"),
+    "system": ("system", "localsystem", "codesystem", "sourcesystem"),
+}
+# A wider or narrower code would say something else than the result does.
+_SAME = (None, "equal", "equivalent")
+
+_Mapping = tuple[str, str, str, str]
+"""Where it stands in the file, the hospital's system and code, and the LOINC code."""
+
+
+class LoincMapError(Exception):
+    """The table cannot be used. The message names the place."""
+
+
+class LoincMap:
+    """The table in a file, or in the files of a folder. It is read again when it has changed."""
+
+    def __init__(self, path: Path | None) -> None:
+        """Without a path, the table is empty."""
+        self._path = path
+        self._read: tuple[object, LocalCodes] = None, {}
+
+    def codes(self) -> LocalCodes:
+        """Return the table. This blocks on the disk.
+
+        Raises:
+            LoincMapError: it cannot be read, or has a mistake.
+        """
+        if self._path is None:
+            return {}
+        place = self._path
+        try:
+            files = {each: each.stat() for each in visible_files(place)}
+            if not 0 < sum(each.st_size for each in files.values()) <= FILE_BYTES_MAX:
+                raise LoincMapError(f"it is empty, or larger than {FILE_BYTES_MAX >> 20} MiB")
+            if self._read[0] != (stamp := [(file, each.st_mtime_ns, each.st_size) for file, each in files.items()]):
+                codes: LocalCodes = {}
+                for place in files:
+                    on_hidden = partial(log.warning, "%s: %s", place)
+                    codes = parse_map(place.read_bytes(), codes, on_hidden)
+                self._read = stamp, codes
+        except (OSError, LoincMapError) as error:
+            raise LoincMapError(f"{place}: {getattr(error, 'strerror', error)}") from None
+        return self._read[1]
+
+
+def parse_map(
+    content: bytes, known: LocalCodes | None = None, on_hidden: Callable[[str], None] = lambda _: None
+) -> LocalCodes:
+    """Return the codes in a file, with the ``known`` ones of other files. ``on_hidden`` is told what is hidden.
+
+    Raises:
+        LoincMapError: it has no table, a LOINC code is not valid, or one code has two LOINC codes.
+    """
+    codes = dict(known or {})
+    try:
+        if is_workbook(file := BytesIO(content)):
+            text = only_sheet(file, _SHEET_CHARS_MAX, on_hidden)
+        else:
+            text = as_utf8(content)[0].decode().lstrip("\ufeff")
+        mappings = list(_of_concept_map(json.loads(text)) if text.lstrip().startswith("{") else _of_table(text))
+    except WorkbookError as error:
+        raise LoincMapError(str(error)) from None
+    except (ValueError, csv.Error, RecursionError) as error:
+        raise LoincMapError(f"it is neither CSV nor JSON: {error}") from None
+    for place, system, code, typed in mappings:
+        loinc = valid_code(LOINC, typed)
+        if loinc is None or not code:
+            raise LoincMapError(f"{place}: {typed!r} is not a valid LOINC code" if code else f"{place} has no code")
+        if codes.setdefault((system, code), loinc) != loinc:
+            raise LoincMapError(f"{place}: {code!r} already has the LOINC code {codes[system, code]}")
+    if not mappings:
+        raise LoincMapError("it has no LOINC code")
+    return codes
+
+
+def _of_table(text: str) -> Iterator[_Mapping]:
+    lines = text.splitlines()
+    for number, line in enumerate(lines[:_HEADER_ROWS_MAX], 1):
+        for separator in ",;\t|":
+            names = [re.sub("[^a-z]", "", each.lower()) for each in next(csv.reader([line], delimiter=separator), [])]
+            places = {
+                key: names.index(name) for key, known in _COLUMNS.items() for name in known[::-1] if name in names
+            }
+            if {"loinc", "code"} <= places.keys():
+                yield from _rows(csv.reader(lines[number:], delimiter=separator), places, number + 1)
+                return
+    raise LoincMapError('it has no row with the names of the columns "code" and "loinc"')
+
+
+def _rows(rows: Iterator[list[str]], places: dict[str, int], first: int) -> Iterator[_Mapping]:
+    for number, row in enumerate(rows, first):
+        cells = {key: row[place].strip() for key, place in places.items() if place < len(row)}
+        # Tables also list the codes that have no LOINC code yet.
+        if cells.get("loinc"):
+            yield f"row {number}", cells.get("system", ""), cells.get("code", ""), cells["loinc"]
+
+
+def _of_concept_map(resource: dict[str, Any]) -> Iterator[_Mapping]:
+    for group in _objects(resource, "group"):
+        for element in _objects(group, "element") if known_system(str(group.get("target"))) == LOINC else ():
+            code = str(element.get("code", ""))
+            for target in _objects(element, "target"):
+                if target.get("equivalence", target.get("relationship")) in _SAME and "dependsOn" not in target:
+                    yield f"element {code!r}", str(group.get("source", "")), code, str(target.get("code", ""))
+
+
+def _objects(value: dict[str, Any], name: str) -> Iterator[dict[str, Any]]:
+    return (each for each in values_at(value, name) if isinstance(each, dict))

@@ -1,0 +1,43 @@
+"""Finds records whose codes may tell a study of a sensitive topic, although no label says so.
+
+A record gets its labels from its words, and from codes such as ICD-10. A SNOMED CT code without a name gets none, but a
+researcher can look it up. This module does no I/O.
+"""
+
+from typing import Any
+
+from node.formats.analysis.sensitive_topics import topics_of
+from node.formats.fhir.elements import values_at
+from node.hospital.research.code_names import name_of
+from node.hospital.research.codes import SYSTEMS, known_system, valid_code
+from node.hospital.research.deidentify import CODED_BY, Resource, values_in, with_contained_medicine
+
+_CONCEPTS = (*CODED_BY, "valueCodeableConcept", "conclusionCode", "component.code", "component.valueCodeableConcept")
+
+
+def may_hide_a_topic(source: Resource) -> bool:
+    """Tell whether a resource has a code without a name, of which no table says that it is harmless."""
+    concepts = (each for each in values_in(with_contained_medicine(source), *_CONCEPTS) if isinstance(each, dict))
+    return not all(map(_is_judged, concepts))
+
+
+def _is_judged(concept: Resource) -> bool:
+    codings = [each for each in values_at(concept, "coding") if isinstance(each, dict)]
+    names = (concept.get("text"), *(each.get("display") for each in codings))
+    codes = {str(each.get("code")).casefold() for each in codings}
+    # Some systems repeat the code as its name.
+    is_named = any(isinstance(each, str) and each.strip().casefold() not in {"", *codes} for each in names)
+    return is_named or not codings or any(map(_is_judged_code, codings))
+
+
+def _is_judged_code(coding: dict[str, Any]) -> bool:
+    system = known_system(str(coding.get("system", "")))
+    code = system and valid_code(system, str(coding.get("code", "")))
+    if not (system and code):
+        return False
+    prefix = SYSTEMS[system].prefix
+    if prefix in ("", "icd10:"):
+        return True
+    # Records of earlier releases have no labels from ATC or from these names, so any topic counts.
+    named = name_of(prefix + code)
+    return (named is not None or prefix == "atc:") and not topics_of(named[0] if named else "", [(system, code)])

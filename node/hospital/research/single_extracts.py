@@ -1,0 +1,90 @@
+"""Serves a study's permit for one record: the custodian keeps the record's key, and releases a view instead."""
+
+from typing import Annotated
+
+import msgspec
+
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.refusals import refusal_of
+from caretrace.protocol.study import Dates
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
+from node.hospital.member.peer_service import PeerService
+from node.hospital.records.access import KEY_REQUEST, KEY_TIMEOUT_S, Gatekeeper, KeyRequest, Reader
+from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, SingleView, seal_signed
+from node.hospital.research.study_records import StudyRecords
+from node.hospital.vault.errors import VaultUnreachableError
+from node.ledger.contracts.entries import PEOPLE, STUDIES, AccessEntry, RecordEntry
+from node.ledger.contracts.study import plan_of
+
+
+class ReleasedView(Value, frozen=True, tag="view"):
+    """A ``SingleView``, sealed to the reader, with the transaction that served it and its height."""
+
+    sealed: Annotated[bytes, msgspec.Meta(max_length=SEALED_BYTES_MAX)]
+    served: Bytes32
+    height: Uint
+
+
+VIEW_SERVICE: PeerService[KeyRequest, ReleasedView | PeerRefusal] = PeerService(
+    "custody.study-view", KEY_REQUEST, Form(ReleasedView | PeerRefusal, SEALED_BYTES_MAX + 128), KEY_TIMEOUT_S
+)
+
+
+class SingleViews:
+    """Releases views of this member's records, and fetches other members' for a researcher here."""
+
+    def __init__(self, context: MemberContext, gatekeeper: Gatekeeper, reader: Reader, records: StudyRecords) -> None:
+        """``gatekeeper`` decides about permits and records them as served, as it does for keys."""
+        self._context = context
+        self._gatekeeper = gatekeeper
+        self._reader = reader
+        self._records = records
+
+    async def fetch(self, access: bytes) -> ReleasedView:
+        """Return the view for a permit, from the record's custodian or another holder.
+
+        Raises:
+            WithheldError, CustodianUnreachableError: as for ``Reader.fetch_key``, or the record has no view.
+        """
+        return await self._reader.fetch_served(access, VIEW_SERVICE, self._release)
+
+    @VIEW_SERVICE.handler
+    async def on_request(self, peer: str, request: KeyRequest) -> ReleasedView | PeerRefusal:
+        """Answer the node of a researcher."""
+        try:
+            return await self._release(peer, request)
+        except WithheldError as error:
+            return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+
+    async def _release(self, peer: str, request: KeyRequest) -> ReleasedView:
+        def make(permit: AccessEntry, record: RecordEntry) -> bytes:
+            reader, custodian = PEOPLE.get(self._context.state, permit.requester), self._context.custodian
+            assert reader is not None, "a permit is for a person who is registered"
+            view = SingleView(record.commitment, self._view(request.access, permit, record))
+            return seal_signed(reader.sealing_key, custodian.service_seed, custodian.chain_id, request.access, view)
+
+        return ReleasedView(*await self._gatekeeper.serve_view(peer, request, make))
+
+    def _view(self, access: bytes, permit: AccessEntry, record: RecordEntry) -> bytes:
+        state = self._context.state
+        if permit.study is None or (study := STUDIES.get(state, permit.study)) is None:
+            raise WithheldError("access.not_found", "this permit is not for a study")
+        plan = plan_of(state, permit.study, study)
+        if plan.include:
+            raise WithheldError("study.export_only", refusal_of("study.export_only").words)
+        try:
+            # The reader knows the DID and the year, so a shifted date would link an export's pseudonym to the DID.
+            dates: Dates = "exact" if plan.dates == "exact" else "year"
+            deidentifier, _ = self._records.deidentifier(record.patient, access, dates)
+            source = self._records.source(state, permit.study, permit.record, record)
+        except VaultUnreachableError as error:
+            raise WithheldError(error.code, "the custodian's vault does not answer; try again") from None
+        if source is None:
+            raise WithheldError("record.damaged", "the custodian's copy is damaged; its operator was notified")
+        if self._records.may_be_private(state, permit.study, permit.record, record, source):
+            raise WithheldError("consent.denied", refusal_of("consent.denied").words)
+        view = deidentifier.single_view(permit.record, source)
+        if view is None:
+            raise WithheldError("study.no_view", f"studies do not get {', '.join(deidentifier.left_out)}")
+        return view

@@ -1,0 +1,402 @@
+"""Matches the sealed research rules of this member's patients with studies, and counts who joins (docs/adr/0060).
+
+A researcher's node asks the patients' hospitals for tickets and lists. The answers are sealed to the researcher, and
+their length does not depend on who takes part. A hospital also opens a patient's choices for their delegates and their
+new keys. Everything here follows from the ledger and the member's keys, so there is nothing to store or to restore.
+"""
+
+import dataclasses
+import logging
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from typing import Annotated, Any, NamedTuple, TypeVar
+
+import msgspec
+import trio
+from typing_extensions import override
+
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.genesis import Parameters
+from caretrace.protocol.signatures import sign
+from caretrace.protocol.study import PORTION, WITHDRAWALS_MAX, CountParticipants, Ticket, ticket_preimage
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import COMMIT_TIMEOUT_S, why_refused
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import SingleJob
+from node.hospital.research.encrypted_rules import (
+    LIST_PATIENTS_MAX,
+    LISTED_BYTES,
+    Choices,
+    FiledRule,
+    FiledStudy,
+    ListedParticipant,
+    ReaderSecret,
+    ResearchFile,
+    open_choices,
+    seal_list,
+    seal_ticket,
+)
+from node.ledger.contracts.entries import (
+    FOR_STUDY,
+    PEOPLE,
+    STUDIES,
+    Patient,
+    Practitioner,
+    StudyEntry,
+    acts_for,
+    all_names,
+)
+from node.ledger.contracts.signers import DELEGATES, may_act, reads_as_patient, validity
+from node.ledger.contracts.study import (
+    ADMISSIONS,
+    COUNTS,
+    OPEN_STUDIES,
+    PARTICIPANTS,
+    PULLS,
+    RESEARCH_RULES,
+    SEALED_RULE_COUNTS,
+    SEALED_RULE_PAGES,
+    SEALED_RULES,
+    Count,
+    SealedRuleEntry,
+    choices_of,
+    hospital_of,
+    is_admitted,
+    is_named,
+    is_open,
+    rule_for,
+    sealed_rules_by_member,
+    withdrawn_ms,
+)
+
+A = TypeVar("A")
+log = logging.getLogger("caretrace.custody")
+
+
+# --- Matching ---------------------------------------------------------------------------------------------------------
+
+
+ANSWER_TIMEOUT_S = 10.0
+_SEALED_BYTES_MAX = (LIST_PATIENTS_MAX + 2) * LISTED_BYTES
+
+
+class Question(Value, frozen=True, tag="study"):
+    """Asks for the ticket of one patient, or else for one part of the list of participants."""
+
+    study: Bytes32
+    height: Uint
+    patient: Bytes32 | None
+    part: Uint
+
+
+class SecretsQuestion(Value, frozen=True, tag="secrets"):
+    """Asks for the secrets of a patient's choices, sealed to the patient or to a person who may read for them."""
+
+    height: Uint
+    patient: Bytes32
+    reader: Bytes32
+
+
+Q = TypeVar("Q", Question, SecretsQuestion)
+
+
+class SealedAnswer(Value, frozen=True):
+    """A ticket or a part of a list. The first part also has the number of participants, at most the minimum."""
+
+    sealed: Annotated[bytes, msgspec.Meta(max_length=_SEALED_BYTES_MAX)]
+    at_least: Uint
+
+
+class Lists(NamedTuple):
+    """The sealed lists of all hospitals that answered, how many participants they have at least, and the others."""
+
+    sealed: list[bytes]
+    at_least: int
+    missing: list[str]
+
+
+_Secrets = tuple[ReaderSecret, ...]
+RESEARCH_SERVICE: PeerService[Question | SecretsQuestion, SealedAnswer | _Secrets | None] = PeerService(
+    "custody.research",
+    Form(Question | SecretsQuestion, 128),
+    Form(SealedAnswer | None, _SEALED_BYTES_MAX + 32),
+    ANSWER_TIMEOUT_S,
+    if_malformed=lambda _: None,
+)
+# The same service. Both kinds of answers are arrays, so only the question tells them apart.
+_SECRETS = dataclasses.replace(RESEARCH_SERVICE, answer_form=Form(_Secrets | None, (1 + WITHDRAWALS_MAX) * 128))
+OPENED_MAX = 2048
+"""Patients whose choices stay open. A step of an export asks several times about each of its patients."""
+
+
+class Matching:
+    """Decides for this member's patients, and asks other members about theirs."""
+
+    def __init__(self, context: MemberContext, parameters: Parameters) -> None:
+        """Use the network's ``parameters``."""
+        self._context = context
+        self._parameters = parameters
+        self._opened: dict[bytes, tuple[int, Choices | None]] = {}
+
+    def choices(self, state: StateReader, patient: bytes) -> Choices | None:
+        """Open the choices of one of this member's patients; None for other patients, or if they do not open."""
+        entry = SEALED_RULES.get(state, patient)
+        if entry is None or hospital_of(state, patient) != self._context.member:
+            return None
+        revision, choices = self._opened.get(patient, (None, None))
+        if revision != entry.revision:
+            sealed = [each.choice for each in choices_of(state, patient, entry)]
+            keys, chain_id = self._context.custodian.encryption_secrets, self._context.custodian.chain_id
+            choices = open_choices(keys, sealed, chain_id, patient, entry.height)
+            if choices is None or not choices.is_complete:
+                log.warning("cannot open the research rule of patient %s, who joins no study", patient.hex())
+            if len(self._opened) >= OPENED_MAX:
+                self._opened.clear()
+            self._opened[patient] = (entry.revision, choices)
+        return choices
+
+    def takes_part(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+        """Tell whether one of this member's patients takes part in a study by a sealed rule."""
+        if rule_for(state, study_id, study, patient) is None:
+            return False
+        choices = self.choices(state, patient)
+        return choices is not None and choices.permit(study_id, study)
+
+    def candidates(self, state: StateReader, start: int = 0) -> Iterator[bytes]:
+        """Yield this member's patients who have, or had, a sealed rule, from a place on; inherited ones last."""
+        for name in all_names(self._context.member, state):
+            count = SEALED_RULE_COUNTS.get(state, name).count
+            pages = (SEALED_RULE_PAGES.get(state, page, name) for page in range(start // PORTION, -(-count // PORTION)))
+            if start < count:
+                yield from islice(chain.from_iterable(pages), start % PORTION, None)
+            start = max(0, start - count)
+
+    async def ticket(self, study: bytes, patient: bytes) -> bytes | None:
+        """Return the sealed answer of a patient's hospital; None if it does not answer."""
+        question = Question(study, self._context.ledger.head.header.height, patient, 0)
+        answer = await self._ask(hospital_of(self._context.state, patient), question, RESEARCH_SERVICE, self._answer)
+        return None if answer is None else answer.sealed
+
+    async def secrets(self, patient: bytes, reader: bytes) -> tuple[ReaderSecret, ...] | None:
+        """Return the secrets that a patient's hospital has sealed to a reader; None if it does not answer."""
+        question = SecretsQuestion(self._context.ledger.head.header.height, patient, reader)
+        return await self._ask(hospital_of(self._context.state, patient), question, _SECRETS, self._secrets)
+
+    async def lists(self, study: bytes) -> Lists:
+        """Ask all hospitals for their participants at the same time."""
+        counts, height = sealed_rules_by_member(self._context.state), self._context.ledger.head.header.height
+        answers: dict[str, list[SealedAnswer]] = {}
+
+        async def ask(member: str) -> None:
+            parts = []
+            for part in range(-(-counts[member] // LIST_PATIENTS_MAX)):
+                answer = await self._ask(member, Question(study, height, None, part), RESEARCH_SERVICE, self._answer)
+                if answer is None:
+                    return
+                parts.append(answer)
+            answers[member] = parts
+
+        async with trio.open_nursery() as nursery:
+            for member in counts:
+                nursery.start_soon(ask, member)
+        parts = [part for member in sorted(answers) for part in answers[member]]
+        missing = sorted(counts.keys() - answers.keys())
+        return Lists([part.sealed for part in parts], sum(part.at_least for part in parts), missing)
+
+    async def _ask(
+        self, member: str, question: Q, service: PeerService[Any, Any], own: Callable[[str, Q], A | None]
+    ) -> A | None:
+        if member == self._context.member:
+            return await in_thread(own, member, question, reads_only=True)
+        return await service.ask(self._context.peers, member, question)
+
+    @RESEARCH_SERVICE.handler
+    async def on_request(self, peer: str, question: Question | SecretsQuestion) -> SealedAnswer | _Secrets | None:
+        """Answer another member's question. Answer None if it may not ask, or this node is behind."""
+        if not await self._context.catch_up(question.height):
+            return None
+        if isinstance(question, SecretsQuestion):
+            return await in_thread(self._secrets, peer, question, reads_only=True)
+        return await in_thread(self._answer, peer, question, reads_only=True)
+
+    def _secrets(self, _peer: str, question: SecretsQuestion) -> tuple[ReaderSecret, ...]:
+        """Answer any member, because only the reader's current key on this node's ledger opens the answer."""
+        state, time_s = self._context.state, self._context.ledger.head.header.time_ms // 1000
+        if not reads_as_patient(state, question.patient, question.reader, time_s):
+            return ()
+        choices = self.choices(state, question.patient)
+        return () if choices is None else choices.seal_secrets(_sealing_key(state, question.reader))
+
+    def _answer(self, peer: str, question: Question) -> SealedAnswer | None:
+        state, time_ms = self._context.state, self._context.ledger.head.header.time_ms
+        study = STUDIES.get(state, question.study)
+        if study is None or not is_open(study, time_ms // 1000):
+            return None
+        researcher = PEOPLE.get(state, study.researcher)
+        assert isinstance(researcher, Practitioner), "only practitioners register studies"
+        if validity(researcher, time_ms // 1000, state):
+            return None
+        if question.patient is not None:
+            ticket = self.own_ticket(state, question.study, study, question.patient)
+            return SealedAnswer(seal_ticket(researcher.sealing_key, ticket, question.study, question.patient), 0)
+        # Attack: a member keeps asking for the number of participants, and compares it with who has just set a rule.
+        pull = PULLS.get(state, question.study)
+        if not acts_for(peer, study.member, state) or pull is None or pull.version != study.version:
+            return None
+        if time_ms > pull.time_ms + self._parameters.permit_s * 1000:
+            return None
+        return self._list(state, question, study, researcher.sealing_key)
+
+    def own_ticket(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> Ticket | None:
+        """Return the ticket of one of this member's patients; None unless their sealed rule permits the study."""
+        entry, choices = rule_for(state, study_id, study, patient), self.choices(state, patient)
+        if entry is None or choices is None or not choices.permit(study_id, study):
+            return None
+        keys = choices.keys(study_id, patient)
+        preimage = ticket_preimage(self._context.custodian.chain_id, study_id, study.version, patient, entry.revision)
+        return Ticket(keys, sign(self._context.custodian.service_seed, preimage))
+
+    def _list(self, state: StateReader, question: Question, study: StudyEntry, researcher: bytes) -> SealedAnswer:
+        def takes_part(patient: bytes) -> bool:
+            return self.takes_part(state, question.study, study, patient)
+
+        candidates = list(islice(self.candidates(state, question.part * LIST_PATIENTS_MAX), LIST_PATIENTS_MAX))
+        listed = [
+            ListedParticipant(patient, _sealing_key(state, patient), is_named(state, question.study, patient))
+            for patient in filter(takes_part, candidates)
+        ]
+        counted = 0 if question.part else self._parameters.study_count_min
+        at_least = len(list(islice(filter(takes_part, self.candidates(state)), counted)))
+        return SealedAnswer(seal_list(researcher, listed, question.study, len(candidates)), at_least)
+
+
+def load_file(state: StateReader, patient: bytes, time_s: int, study: bytes | None = None) -> ResearchFile | None:
+    """Return a patient's file with the open studies, and one more existing study; None if the DID is no patient's."""
+    person = PEOPLE.get(state, patient)
+    if not isinstance(person, Patient):
+        return None
+    delegates = [each for each in DELEGATES.get(state, patient) if may_act(state, patient, each, "read", time_s)]
+    studies = [line.study for line in OPEN_STUDIES.get(state) if line.end_s >= time_s]
+    return ResearchFile(
+        patient,
+        hospital_of(state, patient),
+        tuple(delegates),
+        _filed_rule(state, patient, SEALED_RULES.get(state, patient)),
+        tuple(_filed_study(state, each, patient, time_s) for each in dict.fromkeys([*studies, study]) if each),
+    )
+
+
+def _filed_rule(state: StateReader, patient: bytes, entry: SealedRuleEntry | None) -> FiledRule | None:
+    if entry is None:
+        return None
+    public = RESEARCH_RULES.get(state, patient)
+    if public is not None and entry.ended_ms is not None and public.height >= entry.height and not entry.withdrawals:
+        return None
+    choices = list(choices_of(state, patient, entry))
+    times_ms = tuple(each.time_ms for each in choices)
+    return FiledRule(tuple(each.choice for each in choices), times_ms, entry.height, entry.ended_ms)
+
+
+def _filed_study(state: StateReader, study_id: bytes, patient: bytes, time_s: int) -> FiledStudy:
+    study = STUDIES.get(state, study_id)
+    assert study is not None, "the study exists"
+    admission, pull = ADMISSIONS.get(state, study_id, patient), PULLS.get(state, study_id)
+    withdrawn = withdrawn_ms(state, study_id, patient)
+    return FiledStudy(
+        study=study_id,
+        researcher=study.researcher,
+        member=study.member,
+        version=study.version,
+        terms=study.terms,
+        height=study.height,
+        approved_ms=study.approved_ms,
+        is_open=is_open(study, time_s),
+        pulled_ms=None if pull is None else pull.time_ms,
+        is_named=bool(
+            admission or PARTICIPANTS.get(state, study_id, patient) or FOR_STUDY.get(state, patient, study_id)
+        ),
+        withdrawn_ms=None if withdrawn < 0 else withdrawn,
+        is_admitted=is_admitted(state, study_id, study, patient),
+        admitted_version=None if admission is None else admission.version,
+        admitted_ms=None if admission is None else admission.time_ms,
+    )
+
+
+def _sealing_key(state: StateReader, did: bytes) -> bytes:
+    person = PEOPLE.get(state, did)
+    assert person is not None, "the person is registered"
+    return person.sealing_key
+
+
+# --- Counting ---------------------------------------------------------------------------------------------------------
+# Attack: a member sees that one patient has set a rule, and that a study's count has risen. So a member counts again
+# only after ``study_count_min`` patients have set a rule, never counts all of these, and never lowers its count.
+
+
+COUNT_EVERY_S = 5.0
+
+
+class Counting(SingleJob):
+    """Tells the ledger how many patients have joined each study. It keeps nothing, so it continues after a restart."""
+
+    name = "study_counts"
+    needs_current_ledger = True  # Counts of old states would tell too much.
+    gather_s = retry_s = COUNT_EVERY_S
+
+    def __init__(self, context: MemberContext, matching: Matching, least: int) -> None:
+        """``least`` is the network's ``study_count_min``."""
+        super().__init__(context)
+        self._matching = matching
+        self._least = least
+        self._counted: object = None
+
+    @override
+    async def do(self) -> bool:
+        """Count if there are new rules or studies."""
+        state = self._context.state
+        rules = [SEALED_RULE_COUNTS.get(state, name) for name in all_names(self._context.member, state)]
+        seen = (rules, OPEN_STUDIES.get(state))
+        if seen != self._counted and await self.count():
+            self._counted = seen
+        return seen == self._counted
+
+    async def count(self) -> bool:
+        """Submit the counts that are due, and return whether the ledger has accepted all of them."""
+        due = await in_thread(self._due, reads_only=True)
+        if not due:
+            return True
+        not_after_s = self._context.wall_ms() // 1000 + int(COMMIT_TIMEOUT_S)
+        answers = [await self._context.send(call, not_after_s) for call in due]
+        refusals = [
+            await why_refused(self._context.ledger, self._context.commits, each)
+            if isinstance(each, bytes)
+            else (each.code, each.detail)
+            for each in answers
+        ]
+        for code, _ in filter(None, refusals):
+            log.warning("a count of participants was not accepted, and is repeated: %s", code)
+        return not any(refusals)
+
+    def _due(self) -> list[CountParticipants]:
+        state, head, member = self._context.state, self._context.ledger.head.header, self._context.member
+        rules = {patient: SEALED_RULES.get(state, patient) for patient in self._matching.candidates(state)}
+        heights = {patient: rule.height for patient, rule in rules.items() if rule and rule.ended_ms is None}
+        due = []
+        for line in OPEN_STUDIES.get(state):
+            study = STUDIES.get(state, line.study)
+            if study is None or not is_open(study, head.time_ms // 1000):
+                continue
+            # Rules from before a later version of the protocol cannot match it, so they hide nobody.
+            first = Count(
+                member=member, version=study.version, height=study.height if study.version > 1 else 0, count=0
+            )
+            counts = COUNTS.get(state, line.study)
+            last = next((each for each in counts if (each.member, each.version) == (member, study.version)), first)
+            new = sum(height > last.height for height in heights.values())
+            if new >= self._least:
+                count = sum(self._matching.takes_part(state, line.study, study, patient) for patient in heights)
+                most = last.count + (new - 1 if self._least > 1 else new)
+                due.append(CountParticipants(line.study, study.version, head.height, max(last.count, min(count, most))))
+        return due

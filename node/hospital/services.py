@@ -1,0 +1,324 @@
+"""The parts of a running node that the routes use. The runtime provides them.
+
+``Services`` holds them all. ``Commits`` is defined here, because only the routes wait for it. The functions at the end
+ask these parts for the fields of an answer that are not in the state.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Protocol
+
+import trio
+
+from caretrace.answers.network import LastHour
+from caretrace.answers.record import Record
+from caretrace.answers.status import Status
+from caretrace.keys.encryption import Words, find_words
+from caretrace.protocol.genesis import Genesis
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.transaction import decode_transaction
+from node.config import LogSource
+from node.hospital.access_log.checkpoints import OwnLog, PatientLogs
+from node.hospital.ehr.gaps import Gaps
+from node.hospital.ehr.wiring import Source
+from node.hospital.mail.mailer import Mailer
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Custodian
+from node.hospital.member.older_programs import OlderPrograms
+from node.hospital.messages.wiring import Messages
+from node.hospital.people.key_backups import KeyBoxes
+from node.hospital.people.patient_erasure import Forgetting
+from node.hospital.people.patient_index import LinkedFiles, PatientNumbers, PatientSearch
+from node.hospital.people.staff import Staff
+from node.hospital.people.unclaimed import Registrar
+from node.hospital.records.access import Gatekeeper, Reader, WaitingRecords
+from node.hospital.records.classification import MisfiledRecords
+from node.hospital.records.copies import Copies
+from node.hospital.records.filing import FilingParts, PatientTurns
+from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.guardian_limits import GuardianLimits
+from node.hospital.records.held_records import Findings, HeldRecords, RecordLinks
+from node.hospital.records.labels import Labels
+from node.hospital.records.record_search import Catalogue, Listings
+from node.hospital.records.release_policy import Clearance
+from node.hospital.records.uploads import Deposits
+from node.hospital.research.study import Matching
+from node.hospital.research.wiring import StudyData
+from node.hospital.supply_chain.epcis.capture import Capture
+from node.hospital.supply_chain.wiring import SupplyChain
+from node.ledger.execution.includable import Rejection, Submit
+from node.ledger.views.people import NamedPeople
+from node.ledger.views.rendering import show_time_ms
+from storage.database import DatabaseCorruptError
+from storage.integrity import Report
+from storage.ledger import Ledger
+
+# --- Waiting for commits ----------------------------------------------------------------------------------------------
+
+
+class Commits:
+    """Notifies waiting clients of commits: of one transaction, or of every block. It gets each block once, in order."""
+
+    def __init__(self, height: int, why_dropped: Callable[[bytes], str] = lambda _: "") -> None:
+        """Start at the newest committed height; ``why_dropped`` returns the code for a dropped transaction."""
+        self.height = height
+        self.why_dropped = why_dropped
+        self.closed = False
+        self._waiters: dict[bytes, trio.Event] = {}
+        self._next_block = trio.Event()
+
+    def on_block(self, height: int, tx_ids: Iterable[bytes]) -> None:
+        """Handle a committed block; all its data must already be readable."""
+        assert height > self.height, "blocks are committed in order"
+        self.height = height
+        self._next_block.set()
+        self._next_block = trio.Event()
+        self.wake(tx_ids)
+
+    def wake(self, tx_ids: Iterable[bytes]) -> None:
+        """Notify clients that wait for transactions that were committed, or never will be."""
+        if self._waiters:
+            for tx_id in tx_ids:
+                event = self._waiters.pop(tx_id, None)
+                if event is not None:
+                    event.set()
+
+    def close(self) -> None:
+        """Notify everyone, because the node stops."""
+        self.closed = True
+        self._next_block.set()
+        for event in self._waiters.values():
+            event.set()
+        self._waiters.clear()
+
+    async def wait_for(self, tx_id: bytes, timeout_s: float) -> bool:
+        """Wait until a transaction is committed or dropped; False after ``timeout_s``, or when the node stops.
+
+        The caller first looks into the ledger, and does not await in between.
+        """
+        if self.closed:
+            return False
+        event = self._waiters.setdefault(tx_id, trio.Event())
+        try:
+            with trio.move_on_after(timeout_s) as wait:
+                await event.wait()
+            return not wait.cancelled_caught and not self.closed
+        finally:
+            # The last client that waits for this id removes the entry, unless the commit did.
+            if self._waiters.get(tx_id) is event and not event.statistics().tasks_waiting:
+                del self._waiters[tx_id]
+
+    async def wait_above(self, height: int) -> int:
+        """Wait for a block above ``height``; returns the newest height, which is not above it if the node stops."""
+        while self.height <= height and not self.closed:
+            await self._next_block.wait()
+        return self.height
+
+    @property
+    def waiting(self) -> int:
+        """The number of transactions that clients wait for."""
+        return len(self._waiters)
+
+
+# --- All parts --------------------------------------------------------------------------------------------------------
+
+Verify = Callable[[Callable[[int, int], None]], Report]
+"""Verifies the whole ledger, blocking; reports the current height and that of the head to a callable."""
+
+Inspect = Callable[[Callable[[int, int], None], Path | None, bool], Findings]
+"""Opens every record of this member, blocking. See ``Inspection.run``."""
+
+
+class Pruning(Protocol):
+    """Removes old blocks that the settings do not keep, if enough other members have them."""
+
+    @property
+    def history_days(self) -> int:
+        """For how many days blocks are kept; 0 means forever."""
+        ...
+
+    @property
+    def copies_needed(self) -> int:
+        """How many other members must have the blocks."""
+        ...
+
+    async def find_copies(self) -> list[str]:
+        """Return the members that have proved to hold the old blocks."""
+        ...
+
+    def run(self, progress: Callable[[int, int], None]) -> int:
+        """Remove them, blocking; returns their number."""
+        ...
+
+
+class PastBlocks(Protocol):
+    """Finds transactions in blocks that only other members store."""
+
+    async def creator(self, thing: bytes, height: int) -> bytes | None:
+        """Return the transaction that created something at a height; None if no other member gives its block."""
+        ...
+
+    def receipt(self, tx_id: bytes) -> bytes | None:
+        """Return the receipt of a transaction that ``creator`` has found lately."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Services:
+    """The parts of one node.
+
+    ``status`` returns the fields of ``GET /v1/status``, and ``why_not_ready`` the reasons. ``catch_up`` waits until
+    this node has everything that was committed before; None if that cannot be known. ``on_damage`` is called for data
+    that was changed after it was written. ``trade_problem`` returns why requests about products are refused; empty if
+    they are not. ``why_out_of_service`` returns a code for ``node.servers.api.server.OutOfService``, or nothing.
+    ``moved_to`` returns the addresses that a member has announced since those on the ledger; None if it has not moved.
+    """
+
+    genesis: Genesis
+    genesis_file: bytes
+    context: MemberContext
+    ledger: Ledger
+    commits: Commits
+    submit: Submit
+    deposits: Deposits
+    labels: Labels
+    reader: Reader
+    known: KnownRecords
+    patient_numbers: PatientNumbers
+    patient_search: PatientSearch
+    registrar: Registrar
+    forgetting: Forgetting
+    held: HeldRecords
+    gatekeeper: Gatekeeper
+    guardian_limits: GuardianLimits
+    misfiled: MisfiledRecords
+    staff: Staff
+    key_boxes: KeyBoxes
+    mailer: Mailer
+    messages: Messages
+    named: NamedPeople
+    linked: LinkedFiles
+    matching: Matching
+    study_data: StudyData
+    catalogue: Catalogue
+    listings: Listings
+    gaps: Gaps
+    source: Source
+    logins_folder: Path
+    own_log: OwnLog
+    patient_logs: PatientLogs
+    trade: SupplyChain
+    copies: Copies
+    capture: Capture
+    status: Callable[[], Status]
+    last_hour: Callable[[], LastHour]
+    is_connected: Callable[[], bool]
+    """Whether this node reaches a quorum, and has the newest blocks."""
+    why_not_ready: Callable[[], Sequence[str]]
+    metrics: Callable[[], bytes]
+    verify: Verify
+    inspect: Inspect
+    pruning: Pruning
+    past: PastBlocks
+    on_damage: Callable[[DatabaseCorruptError], None]
+    wall_ms: Callable[[], int]
+    record_bytes_max: int
+    gln: str
+    catch_up: Callable[[], Awaitable[int | None]]
+    turns: PatientTurns = field(default_factory=PatientTurns)
+    older_programs: OlderPrograms = field(default_factory=OlderPrograms)
+    log_sources: Mapping[str, LogSource] = field(default_factory=dict)
+    patient_notice: str = ""
+    trade_problem: str = ""
+    refusal_of_bulk: Callable[[Sequence[bytes]], Rejection | None] = lambda _envelopes: None
+    """Why the node takes no bulk work now, unless these envelopes have an urgent call; None if it does."""
+    why_out_of_service: Callable[[], str] = lambda: ""
+    is_live: Callable[[], bool] = lambda: True
+    moved_to: Callable[[str], Sequence[str] | None] = lambda _name: None
+
+    @property
+    def clearance(self) -> Clearance:
+        """The decision whether a record's content may leave this member."""
+        return self.gatekeeper.clearance
+
+    @property
+    def waiting(self) -> WaitingRecords:
+        """The records that wait for a conversation with a clinician."""
+        return self.gatekeeper.waiting
+
+    @property
+    def wholes(self) -> RecordLinks:
+        """The links between wholes and their parts, which copies need too."""
+        return self.copies.wholes
+
+    @property
+    def custodian(self) -> Custodian:
+        """The member's name and keys."""
+        return self.context.custodian
+
+    @property
+    def filing(self) -> FilingParts:
+        """The parts that file records."""
+        return FilingParts(
+            ledger=self.ledger,
+            commits=self.commits,
+            deposits=self.deposits,
+            known=self.known,
+            held=self.held,
+            misfiled=self.misfiled,
+            closures=self.clearance.closures,
+            wholes=self.wholes,
+            patient_numbers=self.patient_numbers,
+            turns=self.turns,
+            wall_ms=self.wall_ms,
+        )
+
+
+# --- Fields that the state does not have ------------------------------------------------------------------------------
+# They come from the blocks, or from this member's own files. They are here because several subjects add them to their
+# views, or ``node.hospital.sso`` does, which may import no routes.
+
+
+async def mark_own(services: Services, shown: list[Record]) -> None:
+    """Add to shown records what this member knows of its own and the ledger does not.
+
+    ``waits_until`` is when they open for the patient; None if they do not wait here. ``entered_in_error``: a correction
+    says that the record should never have been there.
+    """
+    own = [each for each in shown if each.present_custodian == services.custodian.member]
+    until = await services.waiting.until([IdKind.RECORD.parse(each.record) for each in own])
+    found = {each.record: show_time_ms(until_ms) for each, until_ms in zip(own, until, strict=True) if until_ms}
+    corrections = {IdKind.RECORD.parse(each.record): IdKind.RECORD.parse(each.amends) for each in own if each.amends}
+    withdrawals = {IdKind.RECORD.id(record) for record in await services.known.withdrawals(corrections)}
+    for each in shown:
+        each.waits_until = found.get(each.record)
+        each.entered_in_error = each.record in withdrawals
+
+
+async def made_by(services: Services, thing: bytes, height: int) -> str | None:
+    """Return the transaction that created something at a height, or None if no connected member has its block."""
+    ledger = services.ledger
+    if height < ledger.history_from:
+        tx_id = await services.past.creator(thing, height)
+    else:
+        tx_id = ledger.outcome(*next(ledger.trail(thing, from_height=height, limit=1))).id
+    return None if tx_id is None else tx_id.hex()
+
+
+def words_in(
+    services: Services, transaction: bytes, height: int, *, patient: bytes, practitioner: bytes
+) -> tuple[int | None, str | None]:
+    """Return for how many members the words of a transaction were sealed, and the words if this node's is one of them.
+
+    The words say why a practitioner opens an emergency, or asks for a consent. Both are None if the block was
+    pruned: the ledger's state does not contain them.
+    """
+    ledger, custodian = services.ledger, services.custodian
+    if height < ledger.history_from:
+        return None, None
+    place = ledger.locate(transaction)
+    assert place is not None, "whatever stands in state came by a transaction"
+    sealed = decode_transaction(ledger.block(height).envelopes[place[1]]).arguments.words
+    about = Words(custodian.chain_id, patient, practitioner)
+    return len(sealed), find_words(custodian.encryption_secrets, sealed, about)

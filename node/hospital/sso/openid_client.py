@@ -1,0 +1,227 @@
+"""Logs staff in at the hospital's OpenID provider: the authorization code flow with PKCE, state and nonce."""
+
+import logging
+import secrets
+from base64 import b64encode, urlsafe_b64encode
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any, Self
+from urllib.parse import quote, urlencode
+
+import msgspec
+import trio
+
+from node.config import is_private_address
+from node.hospital.sso.provider import Proof, ProviderError, ProviderRefusedError, fetch, oauth_error
+from node.hospital.sso.schemas import PagesSettings
+from node.hospital.sso.tokens import LEEWAY_S, Claims, TokenError, decode_claims, is_audience, read_signed
+
+log = logging.getLogger("caretrace.gateway")
+
+BACK = "/login/back"
+"""The path to which the provider sends the browser after a login."""
+SIGNED_OUT = "/?out"
+"""The page that says that nobody is logged in."""
+TEST_STATE = "test."
+"""The beginning of the ``state`` of ``caretrace login test``, whose code the gateway leaves alone."""
+_IN_HEADER, _IN_BODY = "client_secret_basic", "client_secret_post"
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """A login that has begun. The browser keeps it in a cookie, so that strangers cannot fill the gateway's memory.
+
+    ``replaces`` is the id of the session that ends if the login succeeds.
+    """
+
+    secret: str
+    began_s: int
+    replaces: str
+
+    @classmethod
+    def begin(cls, now_s: int, replaces: str) -> Self:
+        """Return a new attempt."""
+        return cls(secrets.token_urlsafe(32), now_s, replaces)
+
+    @classmethod
+    def read(cls, cookie: str) -> Self | None:
+        """Return the attempt in a cookie; None if there is none."""
+        try:
+            secret, began_s, replaces = cookie.split(".")
+            return cls(secret, int(began_s), replaces)
+        except ValueError:
+            return None
+
+    @property
+    def cookie(self) -> str:
+        """The attempt as the value of a cookie."""
+        return f"{self.secret}.{self.began_s}.{self.replaces}"
+
+    def value(self, name: str) -> str:
+        """Return the ``state``, ``nonce`` or ``verifier``. None of them reveals another."""
+        return _base64_digest(f"{name} {self.secret}")
+
+
+class Tokens(msgspec.Struct, frozen=True):
+    """The provider's answer to a code or a refresh token."""
+
+    access_token: str = ""
+    refresh_token: str | None = None
+    id_token: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class OpenIdClient:
+    """The pages' client at the provider. Without a ``secret`` it is a public client.
+
+    ``document`` is the provider's discovery document.
+    """
+
+    issuer: str
+    document: Mapping[str, Any]
+    pages: PagesSettings
+    secret: str
+
+    def login_address(self, attempt: Attempt, state_prefix: str = "") -> str:
+        """Return the provider's address at which a person logs in.
+
+        Raises:
+            ProviderError: the provider's addresses are not known.
+        """
+        query = {
+            "response_type": "code",
+            "client_id": self.pages.client_id,
+            "redirect_uri": self.pages.url + BACK,
+            "scope": self.pages.scope,
+            "state": state_prefix + attempt.value("state"),
+            "nonce": attempt.value("nonce"),
+            "code_challenge": _base64_digest(attempt.value("verifier")),
+            "code_challenge_method": "S256",
+        }
+        return _with_query(self._address("authorization_endpoint"), self._parameters | query)
+
+    def logout_address(self, tokens: Tokens) -> str:
+        """Return the address at which a person's session at the provider ends (OpenID Connect RP-Initiated Logout).
+
+        Providers want the ID token in it. It opens nothing there, and the gateway accepts none from outside.
+
+        Raises:
+            ProviderError: the provider names no such address.
+        """
+        query = {"client_id": self.pages.client_id, "post_logout_redirect_uri": self.pages.url + SIGNED_OUT}
+        hint = {"id_token_hint": tokens.id_token} if tokens.id_token else {}
+        return _with_query(self._address("end_session_endpoint"), query | hint)
+
+    async def redeem(self, attempt: Attempt, answer: Mapping[str, str], now_s: int) -> Tokens:
+        """Return the tokens of a login. ``answer`` is the query with which the provider has sent the browser back.
+
+        Attack: at a shared PC, the provider still knows the previous person. So the login must be a new one.
+
+        Raises:
+            TokenError: the provider refuses, or its ID token is not for this attempt.
+            ProviderError: it does not answer.
+        """
+        if "code" not in answer:
+            raise TokenError("login.refused", f"the provider sent no code, but the error {oauth_error(answer)!r}")
+        form = {
+            "code": answer["code"],
+            "code_verifier": attempt.value("verifier"),
+            "redirect_uri": self.pages.url + BACK,
+        }
+        tokens = await self._tokens({"grant_type": "authorization_code", **form})
+        # It comes straight from the provider, so its signature needs no check (OpenID Connect Core, 3.1.3.7).
+        try:
+            claims = decode_claims(read_signed(tokens.id_token or "").payload, Claims)
+            logged_in_s = claims.logged_in_s
+        except TokenError as error:
+            raise TokenError("login.id_token", f"the provider sent no usable ID token: {error}") from None
+        for is_wrong, claim in (
+            (claims.iss != self.issuer, "iss"),
+            (not is_audience((self.pages.client_id,), claims.aud), "aud"),
+            (claims.nonce != attempt.value("nonce"), "nonce"),
+            ((claims.exp or 0) + LEEWAY_S < now_s, "exp"),
+            (logged_in_s is not None and logged_in_s + LEEWAY_S < attempt.began_s, "auth_time"),
+        ):
+            if is_wrong:
+                raise TokenError("login.id_token", f"the ID token does not belong to this login ({claim})")
+        return tokens
+
+    def proof(self, tokens: Tokens) -> Proof:
+        """Return the token for the node: the access token if it is a JWT for the gateway, and else the ID token."""
+        with suppress(TokenError):
+            stated = decode_claims(read_signed(tokens.access_token).payload, Claims).aud
+            if is_audience(self.pages.audiences or (f"{self.pages.url}/fhir",), stated):
+                return Proof(tokens.access_token)
+        return Proof(tokens.id_token or "", is_id_token=True, access_token=tokens.access_token)
+
+    async def refresh(self, refresh_token: str) -> Tokens:
+        """Return new tokens, with the refresh token that is valid from now on.
+
+        Raises:
+            TokenError: the provider refuses, or sends no token for the node.
+            ProviderError: it does not answer.
+        """
+        new = await self._tokens({"grant_type": "refresh_token", "refresh_token": refresh_token})
+        if not self.proof(new).token:
+            raise TokenError("login.id_token", "the provider renews neither the ID token nor a token for the gateway")
+        return Tokens(new.access_token, new.refresh_token or refresh_token, new.id_token)
+
+    @property
+    def _parameters(self) -> dict[str, str]:
+        of_older_node = {"aud": f"{self.pages.url}/fhir", "prompt": "login", "max_age": "0"}
+        return of_older_node if self.pages.parameters is None else self.pages.parameters
+
+    async def revoke(self, refresh_token: str | None) -> None:
+        """End a refresh token at the provider, if it supports that (RFC 7009). A failure is only logged."""
+        if refresh_token and "revocation_endpoint" in self.document:
+            try:
+                await self._post("revocation_endpoint", {"token": refresh_token, "token_type_hint": "refresh_token"})
+            except (TokenError, ProviderError) as error:
+                log.warning("a refresh token was not revoked: %s", error)
+
+    async def _tokens(self, form: dict[str, str]) -> Tokens:
+        # RFC 8707 names the resource in both requests.
+        resource = {name: value for name, value in self._parameters.items() if name == "resource"}
+        try:
+            tokens = msgspec.json.decode(await self._post("token_endpoint", form | resource), type=Tokens)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            raise ProviderError(f"the provider did not answer with tokens: {error}") from None
+        if not (tokens.access_token or tokens.id_token):
+            raise ProviderError("the provider did not answer with tokens")
+        return tokens
+
+    async def _post(self, endpoint: str, form: dict[str, str]) -> bytes:
+        """Send a form as this client. Okta refuses a request that names the client in both header and body."""
+        address, client = self._address(endpoint), self.pages.client_id
+        if self.secret and not self._posts_secret:
+            pair = f"{quote(client, safe='')}:{quote(self.secret, safe='')}"
+            headers = {"Authorization": f"Basic {b64encode(pair.encode()).decode()}"}
+        else:
+            form, headers = form | {"client_id": client} | ({"client_secret": self.secret} if self.secret else {}), {}
+        try:
+            return await trio.to_thread.run_sync(fetch, address, self.pages.ca, urlencode(form).encode(), headers)
+        except ProviderRefusedError as error:
+            raise TokenError("login.refused", str(error)) from None
+
+    @property
+    def _posts_secret(self) -> bool:
+        if self.pages.client_auth:
+            return self.pages.client_auth == _IN_BODY
+        offered = self.document.get("token_endpoint_auth_methods_supported")
+        return isinstance(offered, list) and _IN_BODY in offered and _IN_HEADER not in offered
+
+    def _address(self, endpoint: str) -> str:
+        address = str(self.document.get(endpoint, ""))
+        if not is_private_address(address):
+            raise ProviderError(f"{self.issuer} has named no {endpoint} with https://")
+        return address
+
+
+def _with_query(address: str, query: Mapping[str, str]) -> str:
+    return f"{address}{'&' if '?' in address else '?'}{urlencode(query)}"
+
+
+def _base64_digest(text: str) -> str:
+    return urlsafe_b64encode(sha256(text.encode()).digest()).rstrip(b"=").decode()

@@ -1,0 +1,329 @@
+"""Asks the hospital's OpenID provider for its discovery document, its keys and a person's roles, and keeps them."""
+
+import logging
+import re
+import ssl
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from http.client import HTTPException, HTTPResponse
+from math import ceil
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlencode, urlsplit
+
+import msgspec
+import trio
+from joserfc.jwk import KeySet
+
+from caretrace.keys.certificates import CertificateError, read_certificates
+from node import http_client
+from node.config import GatewaySettings, Home, is_private_address
+from node.hospital.sso.tokens import (
+    BY_PERSON,
+    Login,
+    PeopleRules,
+    TokenError,
+    UnconfirmedError,
+    check_token,
+    one_line,
+    read_keys,
+)
+
+log = logging.getLogger("caretrace.logins")
+
+
+# --- Fetching the provider's keys -------------------------------------------------------------------------------------
+# These functions block. ``KnownProvider`` calls them in a thread.
+
+TIMEOUT_S = 5.0
+ANSWER_BYTES_MAX = 1 << 20
+_ERROR_BYTES_MAX = 8192
+_REASON_LENGTH_MAX = 400
+_BEARER = re.compile(r"[!-~]+")
+
+
+class ProviderError(Exception):
+    """The OpenID provider does not answer, or its answer cannot be used."""
+
+    code = "provider.unreachable"
+
+
+class ProviderRefusedError(ProviderError):
+    """The provider has refused a grant or the client (RFC 6749, 5.2)."""
+
+
+class OtherIssuerError(ProviderError):
+    """The provider calls itself ``stated``, and the settings name another issuer."""
+
+    def __init__(self, issuer: str, stated: object) -> None:
+        """Name both."""
+        super().__init__(f"the provider at {issuer} calls itself {stated!r}; set issuer to that")
+        self.stated = str(stated)
+
+
+@dataclass(frozen=True, slots=True)
+class Provider:
+    """What a provider publishes: its discovery document and its keys. ``ca`` is its private authority, as PEM.
+
+    ``secret`` is that of the pages' client, if the provider signs ID tokens with it.
+    """
+
+    document: dict[str, Any]
+    keys: KeySet
+    ca: str = ""
+    secret: str = field(default="", repr=False)
+
+
+class Proof(NamedTuple):
+    """The token that proves a login. With an ID token comes the ``access_token`` that opens the provider's userinfo."""
+
+    token: str
+    is_id_token: bool = False
+    access_token: str = ""
+
+
+def check_login(proof: Proof, provider: Provider, rules: PeopleRules, now_s: float, userinfo: bytes = b"") -> Login:
+    """Return the login that a token of this provider proves.
+
+    Raises:
+        TokenError: as for ``check_token``.
+    """
+    rules = rules_for(provider, rules)
+    return check_token(
+        proof.token,
+        provider.keys,
+        rules,
+        now_s,
+        is_id_token=proof.is_id_token,
+        userinfo=userinfo,
+        secret=provider.secret,
+    )
+
+
+def fetch_userinfo(provider: Provider, proof: Proof) -> bytes:
+    """Return what the provider says about the person of an ID token; empty if it has no userinfo endpoint.
+
+    Raises:
+        TokenError: it refuses the access token.
+        ProviderError: it does not answer.
+    """
+    address = str(provider.document.get("userinfo_endpoint", ""))
+    if not (_BEARER.fullmatch(proof.access_token) and is_private_address(address)):
+        return b""
+    try:
+        return fetch(address, provider.ca, headers={"Authorization": f"Bearer {proof.access_token}"})
+    except ProviderRefusedError as error:
+        raise TokenError("token.role", f"the ID token proves no role, and {error}") from None
+    except ProviderError as error:
+        raise ProviderError(f"the ID token proves no role, and {error}") from None
+
+
+def rules_for(provider: Provider, rules: PeopleRules) -> PeopleRules:
+    """Add the issuer that AD FS names for its access tokens."""
+    other = provider.document.get("access_token_issuer")
+    return replace(rules, other_issuers=(*rules.other_issuers, other)) if other and isinstance(other, str) else rules
+
+
+def authority(ca: Path | None) -> str:
+    """Return the certificates of the provider's private authority as PEM; empty if it has none.
+
+    Raises:
+        ProviderError: the file cannot be used.
+    """
+    try:
+        return read_certificates(ca) if ca else ""
+    except CertificateError as error:
+        raise ProviderError(f"gateway.ca: {error}") from None
+
+
+def provider_of(home: Home, settings: GatewaySettings, *, needs_keys: bool = True) -> Provider:
+    """Fetch the discovery document and the keys of the provider that the settings name.
+
+    Raises:
+        ProviderError: it does not answer in time, or its answer cannot be used.
+    """
+    ca = authority(home.resolve(settings.ca) if settings.ca else None)
+    secret = _read_secret(home.resolve(settings.id_token_secret)) if settings.id_token_secret else ""
+    provider = replace(discover(settings.issuer, ca, needs_keys=needs_keys and not secret), secret=secret)
+    if settings.preset != "entra" or not settings.client_id:
+        return provider
+    # Entra ID publishes an application's own signing key only to those who name the application.
+    own = discover(settings.issuer, ca, f"?{urlencode({'appid': settings.client_id})}")
+    return replace(provider, keys=KeySet([*provider.keys, *own.keys]))
+
+
+def _read_secret(file: Path) -> str:
+    try:
+        return file.read_text("utf-8-sig", "replace").strip()
+    except OSError as error:
+        raise ProviderError(f"gateway.id_token_secret: cannot read {file}: {error.strerror}") from None
+
+
+def discover(issuer: str, ca: str = "", query: str = "", *, needs_keys: bool = True) -> Provider:
+    """Fetch a provider's discovery document, and the keys at the address in it.
+
+    Raises:
+        ProviderError: it does not answer in time, or its answer cannot be used.
+    """
+    document = fetch(f"{issuer.rstrip('/')}/.well-known/openid-configuration{query}", ca)
+    try:
+        found = msgspec.json.decode(document, type=dict[str, Any])
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ProviderError(f"{issuer} has no discovery document: {error}") from None
+    # Attack: a provider poses as another one (OpenID Connect Discovery, 4.3).
+    if found.get("issuer") != issuer:
+        raise OtherIssuerError(issuer, found.get("issuer"))
+    address = str(found.get("jwks_uri"))
+    if not is_private_address(address) or urlsplit(address).scheme != urlsplit(issuer).scheme:
+        raise ProviderError(f"{issuer} names no address with https:// for its keys (jwks_uri)")
+    try:
+        return Provider(found, read_keys(fetch(address, ca), needs_keys=needs_keys), ca)
+    except ValueError as error:
+        raise ProviderError(f"the keys of {issuer}: {error}") from None
+
+
+def fetch(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, str] | None = None) -> bytes:
+    """Return the provider's answer to a GET, or to a POST of ``form``. ``ca`` is a private authority as PEM, or empty.
+
+    Raises:
+        ProviderError: it refuses, or does not answer in time.
+    """
+    try:
+        tls = http_client.tls_context(ca) if url.startswith("https:") else None
+        with http_client.send("GET" if form is None else "POST", url, headers or {}, form, tls, TIMEOUT_S) as answer:
+            if answer.status < 300:
+                return http_client.body_of(answer, ANSWER_BYTES_MAX, TIMEOUT_S)
+            kind = ProviderRefusedError if answer.status in (400, 401) else ProviderError
+            raise kind(f"{url} answers with status {answer.status}{_reason_in(answer)}")
+    except http_client.TooLargeError as error:
+        raise ProviderError(f"{url} answers with {error}") from None
+    except (OSError, HTTPException, ValueError) as error:
+        if isinstance(cause := getattr(error, "reason", None), ssl.SSLCertVerificationError):
+            detail = f"the certificate of {url} is not trusted ({cause.verify_message})"
+            raise ProviderError(f"{detail}; if a private authority has issued it, name that in gateway.ca") from None
+        raise ProviderError(f"{url} does not answer: {error}") from None
+
+
+def _reason_in(answer: HTTPResponse) -> str:
+    """Return what an error answer says about its cause, after a colon; empty if it is no OAuth error."""
+    try:
+        reason = oauth_error(msgspec.json.decode(answer.read(_ERROR_BYTES_MAX), type=dict[str, Any]))
+    except (OSError, HTTPException, ValueError, msgspec.DecodeError, RecursionError):
+        return ""
+    return reason and f": {reason}"
+
+
+def oauth_error(fields: Mapping[str, Any]) -> str:
+    """Return a provider's ``error`` and ``error_description`` (RFC 6749, 5.2) as one line for the log."""
+    texts = (one_line(fields.get(name), _REASON_LENGTH_MAX) for name in ("error", "error_description"))
+    return ": ".join(filter(None, texts))
+
+
+# --- Keeping the provider's keys --------------------------------------------------------------------------------------
+
+KEYS_FRESH_S = 3600
+"""How long keys are used before the node fetches them again."""
+KEYS_USABLE_S = 86_400
+"""How long the last keys are used while the provider does not answer."""
+AGAIN_S = 30
+"""The minimum time between two attempts. Attack: tokens with unknown keys make the node overload the provider."""
+PATIENCE_S = 8.0
+USERINFOS_REMEMBERED = 2_000
+_BY_OLD_KEYS = ("token.unknown_key", "token.signature")
+"""Refusals that outdated keys can cause."""
+
+
+class KnownProvider:
+    """Caches the provider's keys, and fetches them again when they may have changed."""
+
+    def __init__(self, fetch: Callable[[], Provider], rules: PeopleRules, wall_s: Callable[[], float]) -> None:
+        """Use ``fetch`` to ask the provider; it may block. ``wall_s`` is this machine's clock."""
+        self._fetch = fetch
+        self._rules = rules
+        self._wall_s = wall_s
+        self._known: Provider | None = None
+        self._known_s = self._tried_s = -float("inf")
+        self._problem = ""
+        self._fetching = trio.Lock()
+        # A provider that hangs must not occupy the threads that use the disks.
+        self._threads = trio.CapacityLimiter(1)
+        self._userinfo_threads = trio.CapacityLimiter(8)
+        self._userinfos: dict[str, bytes] = {}
+
+    async def check(self, proof: Proof) -> Login:
+        """Return the login that an access token proves, or an ID token of the pages.
+
+        The provider's userinfo is asked once for each ID token that has no role, or is signed with the client's secret.
+
+        Raises:
+            TokenError: the token is not valid.
+            ProviderError: the provider's keys are not known, or its userinfo does not answer.
+        """
+        with suppress(UnconfirmedError):
+            login = await self._check_token(proof)
+            if not proof.is_id_token or (login.roles and self._rules.role_claims != (BY_PERSON,)):
+                return login
+        known = await self.get()
+        userinfo = self._userinfos.get(proof.token)
+        if userinfo is None:
+            userinfo = await trio.to_thread.run_sync(fetch_userinfo, known, proof, limiter=self._userinfo_threads)
+        login = check_login(proof, known, self._rules, self._wall_s(), userinfo)
+        if userinfo:
+            self._userinfos[proof.token] = userinfo
+        if len(self._userinfos) > USERINFOS_REMEMBERED:
+            del self._userinfos[next(iter(self._userinfos))]
+        return login
+
+    async def _check_token(self, proof: Proof) -> Login:
+        began_s = trio.current_time()
+        known = await self.get()
+        try:
+            return check_login(proof, known, self._rules, self._wall_s())
+        except TokenError as error:
+            if error.code not in _BY_OLD_KEYS or self._known_s >= began_s:
+                raise
+        # The provider may have a new key, also under the name of an old one.
+        newer = await self._refreshed(known)
+        try:
+            return check_login(proof, newer, self._rules, self._wall_s())
+        except TokenError as error:
+            if error.code not in _BY_OLD_KEYS or self._known_s >= began_s:
+                raise
+            wait_s = max(1, ceil(self._tried_s + AGAIN_S - trio.current_time()))
+            detail = f"{error}; if the provider has new keys, the node can fetch them in {wait_s} s"
+            raise TokenError(error.code, detail, wait_s) from None
+
+    async def get(self) -> Provider:
+        """Return the provider's document and keys.
+
+        Raises:
+            ProviderError: it has not answered for ``KEYS_USABLE_S``.
+        """
+        # While another task fetches new keys, the last ones are used as if the provider did not answer.
+        usable_s = KEYS_USABLE_S if self._fetching.locked() else KEYS_FRESH_S
+        if self._known is None or trio.current_time() - self._known_s > usable_s:
+            return await self._refreshed(self._known)
+        return self._known
+
+    async def _refreshed(self, before: Provider | None) -> Provider:
+        async with self._fetching:
+            if self._known is before and trio.current_time() - self._tried_s >= AGAIN_S:
+                self._tried_s = trio.current_time()
+                await self._try()
+        if self._known is None or trio.current_time() - self._known_s > KEYS_USABLE_S:
+            raise ProviderError(self._problem)
+        return self._known
+
+    async def _try(self) -> None:
+        self._problem = f"the OpenID provider did not answer within {PATIENCE_S:g} s"
+        try:
+            with trio.move_on_after(PATIENCE_S):
+                self._known = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
+                    self._fetch, limiter=self._threads, abandon_on_cancel=True
+                )
+                self._known_s, self._problem = trio.current_time(), ""
+        except ProviderError as error:
+            self._problem = str(error)
+        if self._problem:
+            log.warning("new people cannot log in: %s", self._problem)

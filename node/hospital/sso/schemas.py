@@ -1,0 +1,513 @@
+"""The token socket's routes, requests, answers and failures. The gateway imports this file, so it has no I/O.
+
+The node answers on a Unix socket, ``run/gateway.sock`` in its home. Each request but ``CONFIGURATION`` and ``TOKEN``
+carries the access token that the client sent to the gateway: ``Authorization: Bearer …``. The node's other routes are
+in docs/http.md: people may use every GET route that concerns them, and programs some, by their scopes. Refusals are
+problem details with a stable ``code``, as on all routes. 401 and 403 also have the header ``WWW-Authenticate``, and
+429, 503 and 504 have ``Retry-After``.
+"""
+
+import re
+from collections.abc import Mapping
+from enum import Enum, auto
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+
+from caretrace.answers.gaps import EhrCopy, RecordGap
+from caretrace.answers.record import Record
+from caretrace.keys.did import DidError, parse_did
+from caretrace.protocol.access import READS_MAX
+from caretrace.protocol.codec import Code, DecodeError, Uint
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.emergency import CATEGORIES_MAX
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RegisterRecords
+
+_YEAR_9999_ENDS_S = 253_402_300_799
+
+CONFIGURATION = "/configuration"
+"""GET: returns ``Configuration``."""
+TOKEN = "/token"  # noqa: S105 - a path
+"""POST a form (RFC 6749) with a program's assertion: returns ``IssuedToken`` or ``TokenRefusal``."""
+GATEWAY_REPORT = "/gateway-report"
+"""POST ``GatewayReport``, without a token, every ``REPORT_EVERY_S``. Returns an empty object."""
+REPORT_EVERY_S = 10.0
+WHO = "/who"
+"""GET: returns ``Who``. It writes nothing to the ledger."""
+ENROLMENT = "/enrolment"
+"""POST without a body: returns ``Enrolment``. Other requests of a person also enrol them if necessary."""
+PERMITS = "/permits"
+"""POST ``PermitRequest``: returns ``Permits``. The patient's trail shows each permit, and refusals
+up to the ledger's limit."""
+KEYS = "/keys"
+"""POST ``Accesses``: returns ``Keys``. The custodian has recorded on the ledger that it serves the records."""
+READINGS = "/readings"
+"""POST ``ReadingRequest``: returns ``Readings``, with permits, keys and contents of records. Unlike ``PERMITS``, it
+does not ask the ledger about records that it would refuse. So software that fetches ahead leaves no
+refusals in the patient's trail. With ``?confirm=true``, the node checks small contents, and confirms them itself."""
+CANDIDATES = "/candidates"
+"""POST ``CandidateRequest``: returns ``Candidates``, the records that a search has to open with ``READINGS``."""
+CANDIDATES_MAX = 1000
+CONSENT_REQUESTS = "/consent-requests"
+"""POST ``ConsentRequest``: returns ``ConsentRequestId``. The patient sees the request on their page."""
+RECEIVED = "/received"
+"""POST ``Accesses``: confirms on the ledger that the contents were received. Returns an empty object.
+With ``?wait=false``, it answers at once, and confirms them within a second."""
+EMERGENCIES = "/emergencies"
+"""POST ``EmergencyRequest``: returns ``Emergency``. It requires a login within the last five minutes."""
+VOUCHES = "/vouches"
+"""POST ``VouchRequest``: returns ``Agreement``. It requires a login within the last five minutes."""
+STAFF = "/staff"
+"""POST without a body: returns ``StaffLogin``. It requires a token of the pages' client."""
+ID_TOKEN_HEADERS = {"caretrace-token": "id"}
+"""With these, the bearer token is an ID token of the pages' client. The FHIR server never sends them."""
+ACCESS_TOKEN_HEADER = "caretrace-access-token"  # noqa: S105 - a header's name
+"""Beside an ID token: the access token of the same login, with which the node asks the provider's userinfo."""
+CONTENT = "/v1/accesses/{access}/content"
+"""GET: the ciphertext of a permitted record, as docs/http.md says."""
+
+REPORT_ACCESSES, DECLARE_TREATMENTS = "system/AuditEvent.c", "__declare-treatments"
+NAMED_SCOPES = (REPORT_ACCESSES, DECLARE_TREATMENTS)
+"""A program has these only if its settings name them. No other scope includes them, and they grant nothing else.
+
+SMART reserves two underscores for a server's own scopes.
+"""
+
+_Short = Annotated[str, msgspec.Meta(max_length=1024)]
+_SCOPE = re.compile(r"(patient|user|system)/(\*|[A-Z][A-Za-z]*)\.(read|write|\*|c?r?u?d?s?)")
+_ACTS = {"read": "rs", "write": "cud", "*": "cruds"}
+
+
+def is_scope(text: str) -> bool:
+    """Tell whether a text is a SMART scope of version 1 or 2, without a filter."""
+    found = _SCOPE.fullmatch(text)
+    return found is not None and found[3] != ""
+
+
+def grants(scope: str, context: str, resource_type: str, act: str) -> bool:
+    """Tell whether a SMART scope grants an act (one of ``cruds``) on a FHIR resource type.
+
+    ``context`` is ``user`` for people and ``system`` for programs. A scope with a filter, such as
+    ``user/Observation.rs?category=laboratory``, grants nothing, because the node does not apply filters.
+    """
+    found = _SCOPE.fullmatch(scope)
+    if found is None or found[1] != context or found[2] not in (resource_type, "*"):
+        return False
+    return act in _ACTS.get(found[3], found[3])
+
+
+_DISCOVERY = "https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderMetadata"
+
+
+class PagesSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The address of the pages for staff, and their client at the provider. ``ca`` is a private authority, as PEM.
+
+    ``parameters`` go into each request for a login. The node accepts access tokens for one of ``audiences``. An older
+    node states neither.
+    """
+
+    url: str
+    client_id: str
+    scope: str
+    idle_s: int
+    ca: str = ""
+    audiences: tuple[str, ...] = ()
+    parameters: dict[str, str] | None = None
+    client_auth: str = ""
+    provider_logout: bool = False
+
+
+class Configuration(msgspec.Struct, frozen=True, kw_only=True):
+    """The node's member, and where clients get tokens.
+
+    ``fhir_url`` is the FHIR server's address for people, and the audience of their tokens. Programs use
+    ``programs_url`` as the server's address, and get their tokens at ``token_url``, which the gateway passes to
+    ``TOKEN``. ``provider`` is the discovery document of the OpenID provider at ``issuer``. ``protocol_version`` is the
+    ledger's, by its newest block, and ``record_bytes_max`` the size of the largest body of ``POST /v1/records``.
+    ``pages`` is None if the gateway serves no pages for staff. A node that ``classifies`` takes the category ``auto``.
+    """
+
+    member: str
+    chain_id: str
+    fhir_url: str
+    programs_url: str
+    token_url: str
+    issuer: str
+    provider: Annotated[dict[str, Any], msgspec.Meta(extra_json_schema={"externalDocs": {"url": _DISCOVERY}})]
+    protocol_version: int = 0
+    record_bytes_max: int = 0
+    classifies: bool = False
+    pages: PagesSettings | None = None
+
+    @property
+    def registers_together(self) -> bool:
+        """Whether the ledger registers several records of a patient in one transaction."""
+        return self.protocol_version >= DECLARED[RegisterRecords].since
+
+
+class GatewayReport(msgspec.Struct, frozen=True):
+    """A gateway's sign of life. ``certificates`` has the end of each that it uses, in seconds since 1970, by name."""
+
+    certificates: Annotated[
+        dict[Annotated[str, msgspec.Meta(max_length=4096)], Annotated[int, msgspec.Meta(ge=0, le=_YEAR_9999_ENDS_S)]],
+        msgspec.Meta(max_length=16),
+    ]
+
+
+class IssuedToken(msgspec.Struct, frozen=True, kw_only=True):
+    """A program's access token (RFC 6749, 5.1)."""
+
+    access_token: str
+    token_type: str
+    expires_in: int
+    scope: str
+
+
+class TokenRefusal(msgspec.Struct, frozen=True, kw_only=True):
+    """The reason why a program gets no token (RFC 6749, 5.2)."""
+
+    error: str
+    error_description: str
+
+
+class Who(msgspec.Struct, frozen=True, kw_only=True):
+    """The person or program that a token belongs to, and what it permits.
+
+    ``did`` is a person's DID. It is None for programs, and until the person's first request that requires one.
+    ``role`` is None if the node's settings have no role that the provider states; ``why_no_role`` then explains it.
+    ``purposes`` are those for which a person may read, the default first. ``token_id`` is the token's ``jti``, for the
+    hospital's own log. ``subject`` identifies a person at the provider; ``fhir_user`` may be empty.
+    """
+
+    is_person: bool
+    client: str
+    scopes: tuple[str, ...]
+    token_id: str
+    expires_s: int
+    did: str | None = None
+    role: str | None = None
+    why_no_role: str = ""
+    fhir_user: str = ""
+    subject: str = ""
+    purposes: tuple[str, ...] = ()
+    logged_in_s: int | None = None
+
+    def may(self, resource_type: str, act: str) -> bool:
+        """Tell whether the scopes grant an act (one of ``cruds``) on a FHIR resource type."""
+        context = "user" if self.is_person else "system"
+        return any(grants(scope, context, resource_type, act) for scope in self.scopes)
+
+
+class StaffLogin(msgspec.Struct, frozen=True, kw_only=True):
+    """A person at the pages for staff. ``person`` identifies them across logins.
+
+    ``did`` is None if they only work in an office. ``may_vouch``: their role and the protocol version let them agree to
+    another hospital's emergency. With ``draft_key`` (hexadecimal), a page encrypts what they have typed when it locks.
+    """
+
+    person: str
+    name: str
+    member: str
+    did: str | None
+    role: str | None
+    offices: tuple[str, ...]
+    may_vouch: bool
+    logged_in_s: int | None
+    draft_key: str
+    may_open_emergency: bool = True
+
+
+class Enrolment(msgspec.Struct, frozen=True, kw_only=True):
+    """A person's DID and role on the ledger, and until when they are enrolled (seconds since 1970)."""
+
+    did: str
+    role: str
+    until_s: int
+
+
+class PermitRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Requests to read records of one patient.
+
+    The default ``purpose`` is the token's first one. Without ``case``, the node uses an emergency that this person has
+    opened for the patient, if no consent permits the read.
+    """
+
+    records: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
+    purpose: str = ""
+    case: str = ""
+
+
+class Permit(msgspec.Struct, frozen=True, kw_only=True):
+    """A permit to read one record; ``access`` is its id (a-…).
+
+    The decrypted content must match ``commitment`` (hexadecimal). ``is_new`` is false if the ledger gave the permit for
+    an earlier read. ``case`` is the emergency that it relies on.
+    """
+
+    record: str
+    access: str
+    commitment: str
+    purpose: str
+    until_s: int
+    is_new: bool
+    case: str | None = None
+
+
+class RefusedRead(msgspec.Struct, frozen=True, kw_only=True):
+    """The reason why a record may not be read; ``transaction`` contains the refusal on the ledger.
+
+    A request for this record alone would get ``status`` and ``retry_after_s``.
+    """
+
+    record: str
+    code: str
+    detail: str
+    hint: str = ""
+    transaction: str | None = None
+    status: int = 403
+    retry_after_s: int | None = None
+
+
+class Permits(msgspec.Struct, frozen=True, kw_only=True):
+    """The permits and the refusals for the requested records."""
+
+    permits: tuple[Permit, ...]
+    refused: tuple[RefusedRead, ...]
+
+
+class Accesses(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Names permits of the caller, by their ``access``."""
+
+    accesses: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
+
+
+class Keys(msgspec.Struct, frozen=True, kw_only=True):
+    """The data keys of permitted records, in hexadecimal, by ``access``.
+
+    Keys that are not available are left out. If there are none, the request is refused with the first reason.
+    """
+
+    keys: dict[str, str]
+
+
+class Confirmation(msgspec.Struct, frozen=True):
+    """The node has taken a confirmation. The answer has no fields."""
+
+
+class ReadingRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Requests records of any patients, or with ``newest`` their newest versions instead.
+
+    The default ``purpose`` is the token's first one. Refusals appear in the patient's trail, unless the request
+    ``is_search``: then a search has chosen the records, not the person.
+    """
+
+    records: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
+    purpose: str = ""
+    newest: bool = False
+    is_search: bool = False
+
+
+class ReadRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """One record that was read: its permit, its data key in hexadecimal, and its ciphertext.
+
+    ``content`` is None if the ciphertext is too long for this response; fetch it from ``CONTENT``. ``time`` is when
+    the record was registered, and ``patient`` a DID. ``newest`` is the newest version of the record, if it was
+    corrected since. ``version`` is this record's place among the versions, from 1. If it ``is_confirmed``, it needs
+    no ``RECEIVED``.
+    """
+
+    permit: Permit
+    key: str
+    content: bytes | None
+    time: str
+    patient: str
+    newest: str = ""
+    version: int = 1
+    custodian: str = ""
+    is_confirmed: bool = False
+
+
+class Readings(msgspec.Struct, frozen=True, kw_only=True):
+    """The records that were read, and the refusals for the others.
+
+    ``patients`` has the ids of the Patient resources in the hospital's FHIR server, by DID. ``versions`` has for each
+    requested record that was read the id of that version.
+    """
+
+    read: tuple[ReadRecord, ...]
+    refused: tuple[RefusedRead, ...]
+    patients: dict[str, str]
+    versions: dict[str, str] = {}
+
+
+class CandidateRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Asks for a patient's records of a FHIR type. Every record is a DocumentReference, also a superseded one.
+
+    ``order``, ``dates`` and ``category`` are ``_sort`` and parameters of a FHIR search; the category is only a hint.
+    ``records`` restricts the search to these. ``after`` is the position and the id of the last record so far.
+    """
+
+    patient: str
+    kind: Annotated[str, msgspec.Meta(max_length=64)]
+    order: Annotated[str, msgspec.Meta(max_length=64)] = "-_lastUpdated"
+    dates: Annotated[tuple[tuple[_Short, _Short], ...], msgspec.Meta(max_length=16)] = ()
+    category: _Short = ""
+    records: Annotated[tuple[str, ...], msgspec.Meta(max_length=CANDIDATES_MAX)] = ()
+    after: tuple[Annotated[int, msgspec.Meta(gt=-(1 << 62), lt=1 << 62)], str] | None = None
+    limit: Annotated[int, msgspec.Meta(ge=1, le=CANDIDATES_MAX)] = CANDIDATES_MAX
+
+
+class Candidate(msgspec.Struct, frozen=True, kw_only=True):
+    """A record that the caller may read, the id of its ``first`` version, and its position: the lowest comes first.
+
+    ``kind`` is its FHIR type: empty if it is no resource, None if its custodian has not told. ``entry`` is what
+    ``GET /v1/records/{record}`` returns, in a search for DocumentReferences. ``is_counted``: opening it may use up a
+    read of a consent with limits.
+    """
+
+    record: str
+    first: str
+    position: int
+    is_placed: bool
+    kind: str | None
+    entry: Record | None
+    custodian: str = ""
+    is_counted: bool = False
+
+
+class Candidates(msgspec.Struct, frozen=True, kw_only=True):
+    """The next records in order, and whether more follow.
+
+    ``unsorted`` are all that may match at custodians who have not sorted theirs. Only their content tells their place.
+    ``gaps`` say what the hospitals have not copied from their EHRs, and ``ehr_copies`` when they last asked them.
+    """
+
+    sorted: tuple[Candidate, ...]
+    unsorted: tuple[Candidate, ...]
+    goes_on: bool
+    gaps: tuple[RecordGap, ...] = ()
+    ehr_copies: tuple[EhrCopy, ...] = ()
+
+
+class ConsentRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Asks a patient to let the caller read until a time (seconds since 1970); all records without ``categories``."""
+
+    patient: str
+    purpose: Code
+    categories: Annotated[tuple[Code, ...], msgspec.Meta(max_length=CATEGORIES_MAX)] = ()
+    until_s: Uint
+    words: Annotated[str, msgspec.Meta(min_length=1)]
+
+
+class ConsentRequestId(msgspec.Struct, frozen=True, kw_only=True):
+    """The id of a request for a consent (w-…)."""
+
+    request: str
+
+
+class EmergencyRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Opens an emergency: ``reason`` is an HL7 code such as OVRER, ``words`` describe what happened."""
+
+    patient: str
+    reason: str
+    words: Annotated[str, msgspec.Meta(min_length=1)]
+
+
+class VouchRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Agrees that a practitioner of another hospital opens an emergency about a patient. Both are DIDs."""
+
+    patient: str
+    practitioner: str
+
+
+class Agreement(msgspec.Struct, frozen=True, kw_only=True):
+    """An agreement on the ledger, and until when the emergency can be opened (seconds since 1970)."""
+
+    transaction: str
+    until_s: int
+
+
+class Emergency(msgspec.Struct, frozen=True, kw_only=True):
+    """An open emergency, and until when it permits reading (seconds since 1970)."""
+
+    case: str
+    until_s: int
+
+
+# --- Failures ---------------------------------------------------------------------------------------------------------
+# ``node.servers.token_socket.routes`` turns them into answers.
+
+SOON_S = 1
+"""The shortest wait before another try."""
+USUAL_HINT = None
+"""Stands for the hint that the table of refusals has for a code, if it has one."""
+
+
+class Failure(Enum):
+    """What has happened to a request."""
+
+    INVALID = auto()
+    NOT_PERMITTED = auto()
+    NOT_FOUND = auto()
+    CONFLICT = auto()
+    GONE = auto()
+    BUSY = auto()
+    DAMAGED = auto()
+    BAD_CUSTODIAN = auto()
+    UNAVAILABLE = auto()
+    TIMED_OUT = auto()
+
+
+class LoginError(Exception):
+    """A request with a valid token has failed.
+
+    ``code`` is stable, and ``detail`` gives the reason without any secret. ``field`` names the wrong argument, ``hint``
+    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are for programs.
+    """
+
+    def __init__(
+        self,
+        failure: Failure,
+        code: str,
+        detail: str,
+        *,
+        field: str = "",
+        hint: str | None = "",
+        transaction: str = "",
+        retry_after_s: int | None = None,
+        facts: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Say what has happened."""
+        super().__init__(detail)
+        self.failure = failure
+        self.code = code
+        self.field = field
+        self.hint = hint
+        self.transaction = transaction
+        self.retry_after_s = retry_after_s
+        self.facts = facts
+
+
+class Unread(NamedTuple):
+    """Why one of several records is not read. ``transaction`` (hex) contains its refusal on the ledger."""
+
+    record: str
+    error: LoginError
+    transaction: str | None = None
+
+
+def typed(thing: IdKind, text: str, field: str) -> bytes:
+    """Read a whole id of one kind."""
+    try:
+        return thing.parse(text)
+    except DecodeError as error:
+        raise LoginError(Failure.INVALID, error.code, str(error), field=field) from None
+
+
+def person(text: str, field: str) -> bytes:
+    """Read a DID."""
+    try:
+        return parse_did(text)
+    except DidError as error:
+        raise LoginError(Failure.INVALID, error.code, str(error), field=field) from None

@@ -1,0 +1,272 @@
+"""Issues tokens to the hospital's programs, and tells their tokens from those of people.
+
+A program proves its identity with its own key (SMART Backend Services). Its tokens are random, and only this node
+knows them. After a restart, programs must request new ones.
+"""
+
+import secrets
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from urllib.parse import parse_qsl
+
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
+from cryptography.hazmat.primitives.serialization import load_pem_public_key
+from joserfc.errors import JoseError
+from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
+
+from node.config import ConfigError, Home, ProgramSettings
+from node.hospital.sso.provider import KnownProvider, Proof
+from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, grants, is_scope
+from node.hospital.sso.tokens import (
+    LEEWAY_S,
+    Login,
+    RegisteredClaims,
+    TokenError,
+    decode_claims,
+    is_audience,
+    read_keys,
+    read_signed,
+    verify_signature,
+)
+
+TOKEN_S = 300
+ASSERTION_S_MAX = 300
+TOKENS_EACH_MAX = 1000
+KEY_FILE_BYTES_MAX = 64 * 1024
+_JWT_BEARER = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
+_ACTS = "cruds"
+_TOKEN_BYTES = 32
+_ISSUED = "caretrace_"
+"""The beginning of a program's token. It tells one that has expired from a provider's opaque token."""
+
+
+class TokenRequestError(Exception):
+    """A program gets no token; ``code`` is an error code of OAuth (RFC 6749, 5.2)."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        """Say why."""
+        super().__init__(detail)
+        self.code = code
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """A program in the settings: its public keys, and the scopes that its tokens may have."""
+
+    keys: KeySet
+    scopes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ProgramLogin:
+    """A program with a valid token."""
+
+    client: str
+    token_id: str
+    scopes: tuple[str, ...]
+    expires_s: int
+
+
+class Programs:
+    """Issues tokens to programs, and finds the program for a token."""
+
+    def __init__(self, programs: Mapping[str, Program], token_url: str, wall_s: Callable[[], float]) -> None:
+        """Accept assertions with the audience ``token_url``; ``wall_s`` is this machine's clock."""
+        self._programs = programs
+        self._token_url = token_url
+        self._wall_s = wall_s
+        self._since_s = int(wall_s())
+        self._used: dict[tuple[str, str], float] = {}
+        self._issued: dict[str, ProgramLogin] = {}
+
+    def find(self, token: str) -> ProgramLogin | None:
+        """Return the program that a token belongs to; None if it is no program's token.
+
+        Raises:
+            TokenError: it has expired, or this node has not issued it.
+        """
+        found = self._issued.get(token)
+        if found and self._wall_s() < found.expires_s:
+            return found
+        if token.startswith(_ISSUED):
+            detail = f"the program's token has expired, or is not of this node; get a new one at {self._token_url}"
+            raise TokenError("token.expired", detail)
+        return None
+
+    def issue(self, body: bytes) -> IssuedToken:
+        """Issue a token for a program's request, which is a form.
+
+        Raises:
+            TokenRequestError: the program does not prove its identity, or may not have these scopes.
+        """
+        form = _read_form(body)
+        if form.get("grant_type") != "client_credentials":
+            detail = "grant_type must be client_credentials; people log in at the hospital's provider"
+            raise TokenRequestError("unsupported_grant_type", detail)
+        if form.get("client_assertion_type") != _JWT_BEARER:
+            raise TokenRequestError("invalid_client", f"client_assertion_type must be {_JWT_BEARER}")
+        try:
+            name = self._check(form.get("client_assertion", ""))
+        except TokenError as error:
+            raise TokenRequestError("invalid_client", f"client_assertion: {error}") from None
+        scopes = _granted(form.get("scope", ""), self._programs[name].scopes)
+        now_s = int(self._wall_s())
+        self._issued = {token: login for token, login in self._issued.items() if login.expires_s > now_s}
+        token = _ISSUED + secrets.token_urlsafe(_TOKEN_BYTES)
+        self._issued[token] = ProgramLogin(name, secrets.token_hex(16), scopes, now_s + TOKEN_S)
+        return IssuedToken(access_token=token, token_type="bearer", expires_in=TOKEN_S, scope=" ".join(scopes))  # noqa: S106 - a type
+
+    def _check(self, assertion: str) -> str:
+        """Return the program that has signed an assertion. Each assertion can be used once."""
+        signed = read_signed(assertion)
+        claims = decode_claims(signed.payload, RegisteredClaims)
+        program = self._programs.get(claims.iss)
+        if program is None or claims.sub != claims.iss:
+            raise _no_client("iss and sub must both be the name of a registered program")
+        verify_signature(signed, program.keys)
+        if not is_audience((self._token_url,), claims.aud):
+            raise _no_client(f"aud must be {self._token_url}")
+        now_s = self._wall_s()
+        if claims.exp is None or claims.exp > now_s + ASSERTION_S_MAX + LEEWAY_S:
+            raise _no_client(f"exp must be at most {ASSERTION_S_MAX} s ahead")
+        if now_s > claims.exp + LEEWAY_S:
+            raise _no_client("it has expired; compare the clocks")
+        if max(claims.iat or 0, claims.nbf or 0) > now_s + LEEWAY_S:
+            raise _no_client("it is not valid yet; compare the clocks")
+        self._take(claims.iss, claims.jti, claims.exp, claims.iat)
+        return claims.iss
+
+    def _take(self, name: str, jti: str, expires_s: float, made_s: float | None) -> None:
+        """Mark an assertion as used. Attack: somebody who has seen it sends it again."""
+        earliest_s = expires_s - ASSERTION_S_MAX - LEEWAY_S if made_s is None else made_s
+        if earliest_s < self._since_s:
+            # This node does not know which assertions were used before it started.
+            raise _no_client("it may be from before this node started: sign a new one, with iat")
+        if not jti:
+            raise _no_client("it has no jti")
+        now_s = self._wall_s()
+        self._used = {used: until_s for used, until_s in self._used.items() if until_s >= now_s}
+        if (name, jti) in self._used:
+            raise _no_client("it was used before: sign a new one, with another jti")
+        if sum(used[0] == name for used in self._used) >= TOKENS_EACH_MAX:
+            detail = f"{name} has asked for {TOKENS_EACH_MAX} tokens within minutes; use those that are valid"
+            raise TokenRequestError("temporarily_unavailable", detail)
+        self._used[name, jti] = expires_s + LEEWAY_S
+
+
+def _no_client(detail: str) -> TokenRequestError:
+    return TokenRequestError("invalid_client", f"client_assertion: {detail}")
+
+
+def _read_form(body: bytes) -> dict[str, str]:
+    try:
+        pairs = parse_qsl(body.decode(), keep_blank_values=True, strict_parsing=True, max_num_fields=32)
+    except ValueError:
+        raise TokenRequestError(
+            "invalid_request", "the body is not an application/x-www-form-urlencoded form"
+        ) from None
+    if len(dict(pairs)) != len(pairs):
+        raise TokenRequestError("invalid_request", "a parameter is given twice")
+    return dict(pairs)
+
+
+def _granted(asked: str, registered: tuple[str, ...]) -> tuple[str, ...]:
+    """Return those requested scopes that the program may have."""
+    scopes = tuple(dict.fromkeys(each for each in asked.split() if _is_covered(each, registered)))
+    if not scopes:
+        raise TokenRequestError("invalid_scope", f"this program may have {' '.join(registered)}")
+    return scopes
+
+
+def _is_covered(scope: str, registered: tuple[str, ...]) -> bool:
+    # Attack: a laboratory that may store records asks for more, and opens other hospitals' records or forges accesses.
+    if scope in NAMED_SCOPES:
+        return scope in registered
+    if not is_scope(scope):
+        return False
+    kind = scope.partition("/")[2].partition(".")[0]
+    acts = [act for act in _ACTS if grants(scope, "system", kind, act)]
+    return bool(acts) and all(any(grants(each, "system", kind, act) for each in registered) for act in acts)
+
+
+def load_programs(home: Home, settings: Mapping[str, ProgramSettings]) -> dict[str, Program]:
+    """Read the keys of the programs in the settings.
+
+    Raises:
+        ConfigError: a file cannot be read or is not a public key, or a scope is not valid for programs.
+    """
+    return {name: _load_program(home, name, each) for name, each in settings.items()}
+
+
+def _load_program(home: Home, name: str, settings: ProgramSettings) -> Program:
+    field = f"gateway.programs.{name}"
+    for scope in settings.scopes:
+        if scope not in NAMED_SCOPES and not (is_scope(scope) and scope.startswith("system/")):
+            detail = f"{field}.scopes: {scope!r} is not a SMART scope for programs, such as system/*.c"
+            raise ConfigError("config.invalid", detail, f"{field}.scopes")
+    path = home.resolve(settings.keys)
+    try:
+        with path.open("rb") as file:
+            return Program(_read_public(file.read(KEY_FILE_BYTES_MAX)), settings.scopes)
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise ConfigError("config.invalid", f"{field}.keys: {path}: {reason}", f"{field}.keys") from None
+
+
+def _read_public(data: bytes) -> KeySet:
+    if b"PRIVATE KEY" in data or any(key.is_private for key in (read_keys(data) if data.lstrip()[:1] == b"{" else ())):
+        raise ValueError("this is a private key, which only the program may have; use its public key")
+    if data.lstrip()[:1] == b"{":
+        return read_keys(data)
+    try:
+        key = load_pem_public_key(data)
+    except (ValueError, JoseError):
+        raise ValueError("this is neither a JWK set nor a public key as PEM") from None
+    kind = RSAKey if isinstance(key, RSAPublicKey) else ECKey if isinstance(key, EllipticCurvePublicKey) else OKPKey
+    return KeySet([kind.import_key(data)])
+
+
+# --- Whose token it is ------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Authentication:
+    """Checks tokens. Without a ``provider``, only programs can have one."""
+
+    provider: KnownProvider | None
+    programs: Programs
+
+    async def find_login(
+        self, header: str, *, is_id_token: bool = False, access_token: str = ""
+    ) -> Login | ProgramLogin:
+        """Return the person or program whose token is in a request's ``Authorization`` header.
+
+        ``is_id_token``: the pages for staff say that they send the ID token of their client. The
+        ``access_token`` of the same login then opens the provider's userinfo.
+
+        Raises:
+            TokenError: the token is missing or not valid.
+            ProviderError: the provider's keys are not known.
+        """
+        scheme, _, token = header.partition(" ")
+        if scheme.lower() != "bearer" or not token.strip():
+            raise TokenError("token.missing", "requests need an access token: Authorization: Bearer ...")
+        if program := self.programs.find(token.strip()):
+            return program
+        if self.provider is None:
+            raise TokenError(
+                "token.issuer", "people cannot log in here: config.toml names no provider (gateway.issuer)"
+            )
+        return await self.provider.check(Proof(token.strip(), is_id_token, access_token))
+
+
+def may(login: Login | ProgramLogin, resource_type: str, acts: str) -> bool:
+    """Tell whether somebody's scopes grant one of these acts on a FHIR resource type; without a type, on any."""
+    context = "user" if isinstance(login, Login) else "system"
+    return any(
+        grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)
+        for scope in login.scopes
+        if scope not in NAMED_SCOPES
+        for act in acts
+    )

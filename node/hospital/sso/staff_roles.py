@@ -1,0 +1,187 @@
+"""The offices of staff who log in: the desk, and privacy officers. The member signs some calls for them."""
+
+import hmac
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+
+import msgspec
+import trio
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.codes import EMERGENCY_ROLES
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.emergency import ReviewCase, Vouch
+from caretrace.protocol.people import AppointGuardian
+from caretrace.protocol.transaction import Transaction, decode_transaction, encode_envelope
+from node.config import GatewaySettings
+from node.hospital.access_log.login_journal import Signature, signatures_since
+from node.hospital.member.threads import in_thread
+from node.hospital.services import Services
+from node.hospital.sso.people import (
+    DAY_S,
+    LoginJournal,
+    People,
+    file_name,
+    why_no_role,
+)
+from node.hospital.sso.schemas import (
+    Failure,
+    LoginError,
+    StaffLogin,
+)
+from node.hospital.sso.tokens import (
+    FRESH_LOGIN_S,
+    Login,
+    ScopeError,
+    require_fresh,
+)
+from node.ledger.contracts.emergency import CASES
+from node.ledger.contracts.protocol import version_in_force
+from node.metrics import Metrics
+
+log = logging.getLogger("caretrace.logins")
+
+CLINICAL_ROLES = EMERGENCY_ROLES | {"dentist", "pharmacist", "psychologist"}
+"""People in these roles get the pages for clinicians even if they have an office."""
+SIGNED_FOR: Mapping[str, tuple[str, ...]] = {
+    "desk": (
+        "identity.register_patient",
+        "identity.finish_recovery",
+        "identity.choose_member",
+        "identity.appoint_guardian",
+    ),
+    "officer": ("access.review",),
+}
+_SIGNATURE_BYTES = 64
+
+
+class Offices:
+    """Checks the requests that staff send to the operator's routes."""
+
+    def __init__(
+        self, services: Services, settings: GatewaySettings, people: People, journal: LoginJournal, metrics: Metrics
+    ) -> None:
+        """Count the signatures of the last day in the journal, so that a restart does not reset the limit."""
+        self._services = services
+        self._settings = settings
+        self._people = people
+        self._journal = journal
+        self._metrics = metrics
+        secrets = services.custodian.encryption_secrets
+        self._signed = signatures_since(services.logins_folder, self._now_s() - DAY_S, secrets)
+        self._signing = trio.Lock()
+
+    def of(self, login: Login) -> tuple[str, ...]:
+        """Return a person's offices.
+
+        Attack: an app that a clerk has logged in to uses its token to register patients. Only the pages' tokens count.
+        """
+        if not self.is_of_pages(login):
+            return ()
+        return tuple(sorted({office for role, office in self._settings.offices.items() if role in login.roles}))
+
+    async def describe(self, login: Login) -> StaffLogin:
+        """Return what the pages need to know about a person. Enrol those who will read records.
+
+        Raises:
+            ScopeError: the token is not for the pages, or the person has neither a role nor an office.
+            LoginError: they cannot be enrolled, or were revoked.
+        """
+        if not self.is_of_pages(login):
+            detail = f"the token is for the client {login.client!r}, which is not gateway.client_id in config.toml"
+            raise ScopeError("token.client", detail)
+        offices = self.of(login)
+        if not (offices or login.role):
+            raise ScopeError("token.role", f"{why_no_role(login)}, and neither has [gateway.offices]")
+        reads = login.role in CLINICAL_ROLES or not offices
+        person, custodian = file_name(login.issuer, login.subject), self._services.custodian
+        has_vouches = version_in_force(self._services.ledger.state) >= DECLARED[Vouch].since
+        return StaffLogin(
+            person=person,
+            name=login.name or login.subject,
+            member=custodian.member,
+            did=encode_did((await self._people.act(login)).did) if reads else None,
+            role=login.role or None,
+            offices=offices,
+            may_open_emergency=login.role in EMERGENCY_ROLES,
+            may_vouch=has_vouches and login.role in EMERGENCY_ROLES,
+            logged_in_s=login.logged_in_s,
+            draft_key=hmac.digest(custodian.service_seed, f"CARETRACE/draft/1 {person}".encode(), "sha256").hex(),
+        )
+
+    async def have_signed(self, login: Login, office: str, request: bytes, sign: Callable[[], Awaitable[bool]]) -> None:
+        """Let ``sign`` sign the call in a request to ``/v1/sponsor``. If it says that it has, store who asked for it.
+
+        The signature must not leave the node before this has returned.
+
+        Raises:
+            ScopeError: the office may not have this call signed now.
+            LoginError: the request has no call, the office has reached its limit, or the journal cannot be written.
+        """
+        call = _call_in(request)
+        if isinstance(call.arguments, ReviewCase):
+            case = CASES.get(self._services.ledger.state, call.arguments.case)
+            if case and (did := await self._people.find(login)) and did in (case.practitioner, case.second):
+                raise ScopeError(
+                    "review.own", "you have opened this emergency, or agreed to it: a colleague reviews it"
+                )
+        async with self._signing:
+            self._require_permitted(login, office, call)
+            if await sign():
+                await self._note(login, office, call)
+
+    def _require_permitted(self, login: Login, office: str, call: Transaction) -> None:
+        # The desk appoints only the parent of a child without a key. A court's guardian needs two hospitals' operators.
+        is_of_court = isinstance(call.arguments, AppointGuardian) and len(call.body.signers) > 1
+        if call.method.name not in SIGNED_FOR.get(office, ()) or is_of_court:
+            raise ScopeError("office.not_permitted", f"the hospital does not sign {call.method.name} for the {office}")
+        age_max_s = 60 * self._settings.desk_minutes if office == "desk" else FRESH_LOGIN_S
+        require_fresh(login, self._now_s(), "a signature in the hospital's name", age_max_s)
+        self._signed = [each for each in self._signed if each.time_s > self._now_s() - DAY_S]
+        # A call that is signed twice counts once.
+        others = {each.transaction: each.sub for each in self._signed if each.office == office}
+        others.pop(call.id.hex(), None)
+        most, own = self._settings.signatures_per_day, list(others.values()).count(login.subject)
+        # Attack: somebody who controls the provider invents clerks. So the limit is for the whole office.
+        if len(others) >= most:
+            code, detail = "office.limit_reached", f"the hospital has signed {most} calls for the {office}"
+        # Attack: one clerk uses up the limit, and nobody can register patients for a day.
+        elif own >= most - most // 4:
+            code, detail = "office.share_used", f"the hospital has signed {own} calls for you"
+        else:
+            return
+        self._metrics.office_signatures_refused.inc()
+        log.warning("refused a signature for %r at the %s: %s", login.subject, office, code)
+        hint = "ask the node's operator to raise gateway.signatures_per_day, or to sign with caretrace web"
+        raise LoginError(Failure.NOT_PERMITTED, code, f"{detail} within 24 hours", hint=hint)
+
+    async def _note(self, login: Login, office: str, call: Transaction) -> None:
+        now_s = self._now_s()
+        signature = Signature(
+            time_s=now_s,
+            office=office,
+            sub=login.subject,
+            name=login.name,
+            login=(await in_thread(self._journal.note, login, now_s)).hex(),
+            method=call.method.name,
+            transaction=call.id.hex(),
+        )
+        await in_thread(self._journal.note_signature, signature)
+        self._signed.append(signature)
+
+    def is_of_pages(self, login: Login) -> bool:
+        """Tell whether a token is one of the pages for staff."""
+        return bool(self._settings.client_id) and login.client == self._settings.client_id
+
+    def _now_s(self) -> int:
+        return self._services.wall_ms() // 1000
+
+
+def _call_in(request: bytes) -> Transaction:
+    """Read the call in the body of ``POST /v1/sponsor``, with an empty signature in the member's place."""
+    try:
+        body, signatures = msgspec.msgpack.decode(request, type=tuple[bytes, list[bytes]])
+        return decode_transaction(encode_envelope(body, (*signatures, bytes(_SIGNATURE_BYTES))))
+    except (msgspec.DecodeError, DecodeError, RecursionError) as error:
+        raise LoginError(Failure.INVALID, "bytes.malformed", f"this is not a call to sign: {error}") from None

@@ -1,0 +1,90 @@
+"""Lists what a pharmacy can receive and unpack, with the lots in each shipment and container."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from caretrace.answers import product as answers
+from caretrace.protocol.product_state import HOLDINGS, HoldingEntry, LotEntry, Runs, unit_count
+from node.hospital.supply_chain.serials import Serials, Unit
+from node.hospital.supply_chain.stock import Stock, StockStore
+from node.ledger.views.rendering import show_id, show_time_ms, show_time_s
+from storage.ledger import Ledger
+
+SERIALS_LISTED_MAX = 200
+
+
+class Arrivals:
+    """The goods that are on their way to this member, or here in closed containers. Prices are left out."""
+
+    def __init__(self, ledger: Ledger, book: StockStore, serials: Serials, stock: Stock) -> None:
+        """Read only."""
+        self._ledger = ledger
+        self._book = book
+        self._serials = serials
+        self._stock = stock
+
+    def on_their_way(self, *, leaving: bool = False) -> list[tuple[bytes, HoldingEntry]]:
+        """Return the shipments to this member that it can still receive, or else those from it, the oldest first."""
+        state, time_ms, found = self._ledger.state, self._ledger.head.header.time_ms, []
+        for shipment in self._book.shipments():
+            entry = HOLDINGS.get(state, shipment)
+            transfer = entry and entry.on_its_way(time_ms)
+            if entry and transfer and self._book.is_own(entry.holder if leaving else transfer.receiver):
+                found.append((shipment, entry))
+        return sorted(found, key=lambda each: each[1].since_ms)
+
+    def listed(self) -> answers.Arrivals:
+        """Return the shipments, and the closed containers that are in no other closed one."""
+        state = self._ledger.state
+        holdings = ((holding, HOLDINGS.get(state, holding)) for holding in self._book.holdings())
+        containers = [
+            self._container(holding)
+            for holding, entry in holdings
+            if entry and entry.is_closed and self._stock.key_of(state, entry) and not self._stock.closed_around(entry)
+        ]
+        shipments = [self._shipment(*each) for each in self.on_their_way() if each[1].stock or each[1].holdings]
+        return answers.Arrivals(shipments=shipments, containers=sorted(containers, key=lambda each: each.sscc or ""))
+
+    def _shipment(self, shipment: bytes, entry: HoldingEntry) -> answers.ArrivingShipment:
+        terms = self._book.terms_of(shipment)
+        assert terms is not None, "the book lists the shipments whose terms it has"
+        assert entry.transfer is not None, "it is on its way"
+        return answers.ArrivingShipment(
+            shipment=show_id("holding", shipment),
+            sender=terms.parties.sender,
+            time=show_time_s(terms.parties.time_s),
+            until=show_time_ms(entry.transfer.until_ms),
+            documents=list(terms.parties.documents),
+            lines=self._lines([entry], SERIALS_LISTED_MAX),
+            containers=[self._container(holding) for holding in entry.holdings],
+        )
+
+    def _container(self, holding: bytes) -> answers.ClosedContainer:
+        lines = self._lines((entry for _, entry in self._stock.inside([holding])), 0)
+        return answers.ClosedContainer(sscc=self._book.label_of(holding), lines=lines)
+
+    def _lines(self, entries: Iterable[HoldingEntry], serials_max: int) -> list[answers.GoodsLine]:
+        by_lot = defaultdict[LotEntry, list[tuple[bytes, Runs]]](list)
+        for entry in entries:
+            for stock in entry.stock:
+                by_lot[self._stock.series_and_lot(stock.series)[1]].append((stock.series, stock.runs))
+        return [self._line(lot, parts, serials_max) for lot, parts in by_lot.items()]
+
+    def _line(self, lot: LotEntry, parts: list[tuple[bytes, Runs]], serials_max: int) -> answers.GoodsLine:
+        count = sum(unit_count(runs) for _, runs in parts)
+        units = (
+            Unit(series, number)
+            for series, runs in (parts if count <= serials_max else ())
+            for run in runs
+            for number in range(run.first, run.first + run.count)
+        )
+        has_serials = any(self._stock.has_serials(series) for series, _ in parts)
+        return answers.GoodsLine(
+            gtin=lot.gtin,
+            product=self._book.product(lot.gtin),
+            lot=lot.lot,
+            expires=show_time_s(lot.expiry_s),
+            packs=count,
+            recalled_packs=sum(unit_count(self._stock.recalled(*each)) for each in parts),
+            serials=sorted(filter(None, map(self._serials.printed, units))) if has_serials else None,
+        )

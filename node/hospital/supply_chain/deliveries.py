@@ -1,0 +1,173 @@
+"""Messages between members' nodes about goods: keys for shipments, shipments, and stocks of a recalled lot.
+
+The book keeps each message until it was sent, so none is lost if the node stops or a connection breaks.
+``recalls`` writes the reports about recalled lots.
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+from typing import Annotated, Any
+
+import msgspec
+import trio
+from typing_extensions import override
+
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
+from caretrace.protocol.product import (
+    SendBack,
+    Ship,
+)
+from caretrace.protocol.product_state import (
+    HOLDINGS,
+    LOTS,
+    REGULATORS,
+    HoldingEntry,
+)
+from caretrace.protocol.transaction import calls_of, derived_id
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import RAW, PeerService, handlers_of
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.supply_chain.serials import Lists
+from node.hospital.supply_chain.stock import DELIVERY, Delivery, EarlierShipment, OutboxMessage, Stock, StockStore
+from node.ledger.contracts.entries import acts_for, present_name
+
+LEDGER_LAG_S = 10.0
+REPORT_SERIES_MAX = 4096
+DONE = b"ok"
+
+log = logging.getLogger("caretrace.trade")
+
+
+class Share(Value, frozen=True):
+    """How many recalled units of a series a member holds, and how many it has dispensed."""
+
+    series: Bytes32
+    held: Uint
+    dispensed: Uint
+
+
+class Report(Value, frozen=True):
+    """What a member has of a recalled lot."""
+
+    lot: Bytes32
+    shares: Annotated[tuple[Share, ...], msgspec.Meta(max_length=REPORT_SERIES_MAX)]
+
+
+REPORT: Form[Report] = Form(Report, 512 * 1024)
+KEY_SERVICE = PeerService("trade.key", RAW, RAW, timeout_s=10.0, logger=log.name)
+DELIVERY_SERVICE = PeerService("trade.delivery", DELIVERY, RAW, timeout_s=15.0, logger=log.name)
+REPORT_SERVICE = PeerService("trade.report", REPORT, RAW, timeout_s=15.0, logger=log.name)
+
+
+class Deliveries(Follower[bytes]):
+    """Sends messages to partners, and handles theirs. A key is the id of a shipment or of a lot."""
+
+    name = "deliveries"
+    retry_s = 5.0
+    ends_node = True
+
+    def __init__(self, context: MemberContext, book: StockStore, stock: Stock, lists: Lists) -> None:
+        """Send and receive messages as the member."""
+        super().__init__(context)
+        self._book = book
+        self._stock = stock
+        self._lists = lists
+
+    @KEY_SERVICE.handler
+    async def on_key_request(self, peer: str, _payload: bytes) -> bytes:
+        """Send a new key to a member that wants to ship goods to this one. The key will hold the goods."""
+        log.info("%s asks for a key to ship to", peer)
+        return await trio.to_thread.run_sync(self._book.new_key)
+
+    @DELIVERY_SERVICE.handler
+    async def on_delivery(self, peer: str, delivery: Delivery) -> bytes:
+        """Note a sender's message about a shipment to this member, if the ledger confirms it."""
+        entry = await self._arrived(delivery.shipment)
+        parties, state = delivery.terms.parties, self._context.state
+        if (
+            entry is None
+            or entry.terms != delivery.terms.commitment()
+            or not (acts_for(peer, parties.sender, state) and acts_for(self._context.member, parties.receiver, state))
+            or not self._book.is_own(entry.transfer.receiver if entry.transfer else entry.holder)
+        ):
+            log.warning("%s announced a shipment that the ledger does not know so", peer)
+            return b""
+        inside = await trio.to_thread.run_sync(lambda: list(self._stock.inside([delivery.shipment])))
+        await self._lists.learn_from(peer, {stock.series for _, holding in inside for stock in holding.stock})
+        await trio.to_thread.run_sync(self._note, delivery, inside)
+        return DONE
+
+    async def _arrived(self, shipment: bytes) -> HoldingEntry | None:
+        """Return a shipment's holding, once this node's ledger has it too."""
+        with trio.move_on_after(LEDGER_LAG_S):
+            while HOLDINGS.get(self._context.state, shipment) is None:
+                height = self._context.ledger.head.header.height
+                if await self._context.commits.wait_above(height) <= height:
+                    break
+        return HOLDINGS.get(self._context.state, shipment)
+
+    def _note(self, delivery: Delivery, inside: Iterable[tuple[bytes, HoldingEntry]]) -> None:
+        lineage = [delivery.shipment, *(each.shipment for each in delivery.lineage)]
+        labels = {label.holding: label.sscc for label in delivery.labels}
+        for holding, entry in inside:
+            series = [stock.series for stock in entry.stock]
+            self._book.note_holding(holding, series, lineage, labels.get(holding))
+        # Note the terms last: from then on the shipment can be received, and receiving needs the holdings.
+        state = self._context.state
+        earlier = [
+            each for each in delivery.lineage if not acts_for(self._context.member, each.terms.parties.receiver, state)
+        ]
+        self._book.note_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> list[bytes]:
+        """Return the new shipments. The ledger does not say which of them are this member's."""
+        return [derived_id(each.id) for each in calls_of(block.transactions, Ship, SendBack)]
+
+    @override
+    async def keys_due(self) -> list[bytes]:
+        """Return the subjects of all stored messages."""
+        return [each.subject for each in self._book.outgoing()]
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Send the stored messages about these subjects."""
+        subjects, unfinished = set(keys), []
+        for each in self._book.outgoing():
+            if each.subject in subjects:
+                if await self._is_finished(each):
+                    self._book.note_sent(each.number)
+                else:
+                    unfinished.append(each.subject)
+        return unfinished
+
+    async def _is_finished(self, each: OutboxMessage) -> bool:
+        """Send a message if it is due. Return whether it was accepted or has expired."""
+        is_late = self._context.ledger.head.header.time_ms > each.not_after_s * 1000
+        if each.service == REPORT_SERVICE.name:
+            # An old message that is sent late must not replace a newer one.
+            payload = self._book.own_report(each.subject) or each.payload
+            answer = await self._send(REPORT_SERVICE, each.member, payload)
+        elif HOLDINGS.get(self._context.state, each.subject) is not None:
+            answer = await self._send(DELIVERY_SERVICE, each.member, each.payload)
+        else:
+            return is_late  # The call that ships the goods may still be committed until then.
+        return answer == DONE or (answer is not None and is_late)
+
+    async def _send(self, service: PeerService[Any, bytes], member: str, payload: bytes) -> bytes | None:
+        member = present_name(member, self._context.state)
+        if member == self._context.member:
+            return await handlers_of(self)[service.name](member, payload)
+        return await service.ask(self._context.peers, member, service.request_form.decode(payload))
+
+    @REPORT_SERVICE.handler
+    async def on_report(self, peer: str, report: Report) -> bytes:
+        """Note how much a member has of a lot that this member has recalled or oversees."""
+        lot = LOTS.get(self._context.state, report.lot)
+        state = self._context.state
+        if lot is None or not (
+            acts_for(self._context.member, lot.member, state) or self._context.member in REGULATORS.get(state)
+        ):
+            return b""
+        await trio.to_thread.run_sync(self._book.note_report, report.lot, peer, encode(report))
+        return DONE

@@ -1,0 +1,438 @@
+"""A member's acts on single packs: dispense, take back, put into quarantine, recall."""
+
+import logging
+from collections import defaultdict
+from collections.abc import Sequence
+
+import trio
+from msgspec.structs import replace
+from nacl.utils import random
+from typing_extensions import override
+
+from caretrace.protocol.codec import tagged_digest
+from caretrace.protocol.product import (
+    Decommission,
+    Dispense,
+    DispenseLate,
+    Ending,
+    Finding,
+    Level,
+    Part,
+    Quarantine,
+    Reason,
+    Recall,
+    Resolve,
+    Scan,
+    TakeBack,
+    unit_id,
+)
+from caretrace.protocol.product_state import LOTS, REGULATORS, SERIES, UNITS, Runs, SeriesEntry, holds, without
+from caretrace.protocol.refusals import REFUSALS
+from caretrace.protocol.transaction import derived_id
+from node.hospital.member.context import MemberContext
+from node.hospital.member.workers import Follower
+from node.hospital.supply_chain.operations import Mistakes
+from node.hospital.supply_chain.sending import Sending, Settlement, Submission
+from node.hospital.supply_chain.serials import Unit, is_placeholder
+from node.hospital.supply_chain.stock import (
+    SALT_BYTES,
+    Handover,
+    Pack,
+    Recipient,
+    Stock,
+    StockStore,
+    TradeError,
+    in_calls,
+    runs_by_series,
+    runs_of,
+)
+from node.ledger.contracts.entries import acts_for
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.views.product import show_verdict
+from storage.ledger import Ledger
+
+log = logging.getLogger("caretrace.trade")
+
+
+# --- Acts on single packs ---------------------------------------------------------------------------------------------
+
+
+TOGETHER_MAX = 32
+_REFUSALS = {
+    "recalled": "product.recalled",
+    "expired": "product.expired",
+    "quarantined": "product.quarantined",
+    "duplicate-scan": "product.quarantined",
+}
+"""Why a pack that this member holds may not be dispensed, by its verdict."""
+
+
+def patient_commitment(patient: bytes, salt: bytes) -> bytes:
+    """Return the commitment to the person who gets a unit."""
+    return tagged_digest(b"CARETRACE/patient/1", patient, salt)
+
+
+class Counter:
+    """The acts of one member on single packs, and on lots that it makes or oversees."""
+
+    def __init__(self, member: str, ledger: Ledger, book: StockStore, stock: Stock, sending: Sending) -> None:
+        """Act for ``member``: find packs with ``stock``, and submit calls with ``sending``."""
+        self._member = member
+        self._ledger = ledger
+        self._book = book
+        self._stock = stock
+        self._sending = sending
+
+    async def dispense(
+        self, pack: Pack, patient: bytes, *, implanted_by: str | None = None, given_s: int | None = None
+    ) -> Submission:
+        """Give a pack to a patient, named by DID. The ledger gets a commitment to the DID, and the book its opening.
+
+        With ``implanted_by``, which is this member's name, the book also lists the pack as an implant.
+        ``given_s`` reports a pack that was given out while this node was cut off. From protocol version 3 on, a recall
+        does not stop that.
+
+        Raises:
+            TradeError: this member does not hold the pack.
+        """
+        unit = self._stock.unit(pack)
+        held, salt = self._stock.holding_of(unit), random(SALT_BYTES)
+        commitment = patient_commitment(patient, salt)
+
+        async def note(_tx_id: bytes) -> None:
+            if self._book.given(commitment) is None:
+                given = Recipient(patient, salt, *unit)
+                self._book.note_patient(commitment, given)
+                if implanted_by is not None:
+                    self._book.note_implants(implanted_by, [(commitment, given)])
+                    self._book.note_scanned([] if is_placeholder(pack.serial) else [commitment])
+
+        call = Dispense(held.holding, unit.series, unit.number, commitment)
+        if given_s is not None and version_in_force(self._ledger.state) >= 3:
+            late = DispenseLate(held.holding, unit.series, unit.number, commitment, given_s)
+            return Submission(await self._sending.as_holder("product.dispense/2", late, [held.key], note), held.holding)
+        return Submission(await self._sending.as_holder("product.dispense", call, [held.key], note), held.holding)
+
+    async def issue(self, packs: Sequence[Pack], ward: str) -> list[Submission]:
+        """Dispense packs to a ward. All are checked first, so that one unusable pack stops the others too.
+
+        Raises:
+            TradeError: this member does not hold one of the packs, or it may not be dispensed.
+        """
+        for pack in packs:
+            self.check_usable(pack)
+        recipient, limit = self._book.ward(ward), trio.CapacityLimiter(TOGETHER_MAX)
+        done, refused = list[Submission](), list[TradeError]()
+
+        async def give(pack: Pack) -> None:
+            async with limit:
+                try:
+                    done.append(await self.dispense(pack, recipient))
+                except TradeError as error:
+                    refused.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for pack in dict.fromkeys(packs):
+                nursery.start_soon(give, pack)
+        if refused:
+            raise refused[0]
+        return done
+
+    def give_part(self, pack: Pack, patient: bytes) -> None:
+        """Note that a patient got a part of a pack, so that a recall finds them. The pack stays here.
+
+        Raises:
+            TradeError: this member does not hold the pack, or it may not be dispensed.
+        """
+        self.check_usable(pack)
+        self._book.note_part(*self._stock.unit(pack), patient)
+
+    def check_usable(self, pack: Pack) -> None:
+        """Check a pack as the ledger does before it is dispensed.
+
+        Raises:
+            TradeError: this member does not hold it, it is in a closed container, or it may not be dispensed.
+        """
+        unit = self._stock.unit(pack)
+        held = self._stock.holding_of(unit)
+        if held.entry.is_closed:
+            raise TradeError("product.in_container", f"take {pack} out of its container first", "serial")
+        shown = show_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
+        if (code := _REFUSALS.get(shown.verdict)) is not None:
+            raise TradeError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
+
+    async def take_back(self, pack: Pack) -> Submission:
+        """Take back a pack that was dispensed here.
+
+        Raises:
+            TradeError: this member has not dispensed it.
+        """
+        unit, holder = self._stock.unit(pack), self.dispensed_by(pack)
+
+        async def note(tx_id: bytes) -> None:
+            self._book.note_holding(derived_id(tx_id), [unit.series])
+
+        tx_id = await self._sending.as_holder("product.take_back", TakeBack(*unit), [holder], note)
+        return Submission(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
+
+    def dispensed_by(self, pack: Pack) -> bytes:
+        """Return the key of this member that held a pack until it was dispensed.
+
+        Raises:
+            TradeError: this member has not dispensed it.
+        """
+        dispensed = UNITS.get(self._ledger.state, unit_id(*self._stock.unit(pack))).dispensed
+        if dispensed is None or not self._book.is_own(dispensed.holder):
+            raise TradeError("product.not_dispensed", f"this member has not dispensed {pack}", "serial")
+        return dispensed.holder
+
+    async def decommission(self, packs: Sequence[Pack], ending: Ending) -> list[Submission]:
+        """Take packs out of use for good, with one call for each holding and series.
+
+        Raises:
+            TradeError: this member does not hold one of them.
+        """
+        done = []
+        found = await trio.to_thread.run_sync(self._stock.parts, packs)
+        parts = [(replace(each, runs=some), key) for each, key in found for some in in_calls(each.runs)]
+        for part, key in parts:
+
+            async def note(tx_id: bytes, part: Part = part) -> None:
+                self._book.note_ending(derived_id(tx_id), part.series, part.runs)
+
+            tx_id = await self._sending.as_holder("product.decommission", Decommission(part, ending), [key], note)
+            done.append(Submission(tx_id, part.holding))
+        return done
+
+    async def scan(self, pack: Pack) -> Submission:
+        """Report that this member has a pack in hand: as its holder, or in its own name if it is not.
+
+        Raises:
+            TradeError: no such pack was commissioned; or this member itself took it out of use or shipped it. A scan
+                would then report a genuine pack as a copy.
+        """
+        unit = self._stock.unit(pack)
+        series = SERIES.get(self._ledger.state, unit.series)
+        if series is not None and holds(series.ended, unit.number) and self._book.endings(unit):
+            detail = f"this member itself took pack {pack.serial} of {pack.gtin} out of use"
+            raise TradeError("product.ended_here", detail, "serial")
+        if self._stock.find(unit, leaving=True) and not self._stock.find(unit):
+            raise TradeError("product.not_holder", "this member has shipped it, and nobody has received it", "serial")
+        held = self._stock.find(unit, arriving=True)
+        if held is None:
+            return Submission(await self._sending.in_own_name("product.scan", Scan(None, *unit)))
+        call = Scan(held.holding, *unit)
+        return Submission(await self._sending.as_holder("product.scan", call, [held.key]), held.holding)
+
+    async def put_aside(self, packs: Sequence[Pack], reason: Reason) -> list[Submission]:
+        """Put packs into quarantine: those that are held here, or any of a lot that this member makes or oversees.
+
+        Raises:
+            TradeError: one pack was never commissioned.
+        """
+        # Looking up a long list takes a second. Use a thread, so that the node can vote meanwhile.
+        named = await trio.to_thread.run_sync(self._places_to_put_aside, packs)
+        # The ledger refuses a call if one of its units is already in quarantine. Leave these out, unless all are.
+        new = [(place, series, without(runs, self._series(series).quarantined)) for place, series, runs in named]
+        done = []
+        for place, series, runs in new if any(runs for *_, runs in new) else named:
+            for some in in_calls(runs):
+                call = Quarantine(None if place is None else place[0], series, some, reason)
+                if place is None:
+                    tx_id = await self._sending.in_own_name("product.quarantine", call)
+                else:
+                    tx_id = await self._sending.as_holder("product.quarantine", call, [place[1]])
+                done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
+        return done
+
+    def _places_to_put_aside(self, packs: Sequence[Pack]) -> list[tuple[tuple[bytes, bytes] | None, bytes, Runs]]:
+        """Return the units of packs by place and series; see ``_place_to_put_aside``."""
+        places: dict[tuple[tuple[bytes, bytes] | None, bytes], list[int]] = defaultdict(list)
+        for unit in map(self._stock.unit, packs):
+            places[self._place_to_put_aside(unit), unit.series].append(unit.number)
+        return [(place, series, runs_of(numbers)) for (place, series), numbers in places.items()]
+
+    def _place_to_put_aside(self, unit: Unit) -> tuple[bytes, bytes] | None:
+        """Return the holding of a unit and its key; None if this member has to act in its own name.
+
+        As maker or regulator it does so for units of others, and for its own in a container inside a closed one.
+        """
+        is_way_open = version_in_force(self._ledger.state) >= 3  # Senders and receivers may act on goods in transit.
+        held = self._stock.find(unit, arriving=is_way_open, leaving=is_way_open)
+        if held is None:
+            return None
+        if self._stock.closed_around(held.entry) is not None:
+            lot = LOTS.get(self._ledger.state, self._series(unit.series).lot)
+            is_maker = lot is not None and acts_for(self._member, lot.member, self._ledger.state)
+            if is_maker or self._member in REGULATORS.get(self._ledger.state):
+                return None
+        return held.holding, held.key
+
+    def _series(self, series: bytes) -> SeriesEntry:
+        entry = SERIES.get(self._ledger.state, series)
+        assert entry is not None, "units that were found were commissioned"
+        return entry
+
+    async def resolve(self, quarantine: bytes, finding: Finding) -> Submission:
+        """Decide about packs in quarantine, as their maker or a regulator.
+
+        Raises:
+            TradeError: this node rejects the call.
+        """
+        return Submission(await self._sending.in_own_name("product.resolve", Resolve(quarantine, finding)))
+
+    async def recall(self, gtin: str, lot: str, packs: Sequence[Pack], level: Level) -> list[Submission]:
+        """Recall a lot, or only some packs of it, as its maker or a regulator.
+
+        Nobody can tell packs without serial numbers apart, so their recall concerns the whole lot.
+
+        Raises:
+            TradeError: one of the packs was never commissioned.
+        """
+        if not packs or is_placeholder(packs[0].serial):
+            return [Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, None, (), level)))]
+        named = await trio.to_thread.run_sync(lambda: runs_by_series(map(self._stock.unit, packs)))
+        new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
+        return [
+            Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, series, some, level)))
+            for series, runs in (new if any(new.values()) else named).items()
+            for some in in_calls(runs)
+        ]
+
+
+# --- At the pharmacy counter ------------------------------------------------------------------------------------------
+# Gives packs out at the pharmacy counter, notes who did it, and reports later what was given out while cut off.
+
+
+WARD = "Counter"
+"""The ward that gets packs which are given out without a patient's code."""
+REPORT_EVERY_S = 10
+
+
+class Handovers(Follower[Unit]):
+    """The acts of pharmacists. Only the book has their DIDs: the ledger does not learn them.
+
+    Attributes:
+        is_connected: tells whether the node reaches a quorum. Only then does it report the packs of an outage.
+    """
+
+    name = "handovers"
+    retry_s = REPORT_EVERY_S
+    ends_node = True
+
+    def __init__(
+        self,
+        context: MemberContext,
+        book: StockStore,
+        stock: Stock,
+        counter: Counter,
+        mistakes: Mistakes,
+        settlement: Settlement,
+    ) -> None:
+        """Dispense with ``counter``, and undo with ``mistakes``."""
+        super().__init__(context)
+        self.is_connected = context.is_current
+        self._book = book
+        self._stock = stock
+        self._counter = counter
+        self._mistakes = mistakes
+        self._settlement = settlement
+        self._reporting = trio.Lock()
+
+    async def give(self, pack: Pack, pharmacist: bytes, patient: bytes | None, now_s: int, *, later: bool) -> None:
+        """Give a pack out and wait for the ledger. With ``later``, only note it for ``work``.
+
+        Raises:
+            TradeError: this member does not hold the pack, or the ledger refused it or did not answer in time.
+        """
+        unit, recipient = self._stock.unit(pack), patient or self._book.ward(WARD)
+        noted = Handover(
+            gtin=pack.gtin,
+            serial=pack.serial,
+            series=unit.series,
+            number=unit.number,
+            time_s=now_s,
+            act="give",
+            pharmacist=pharmacist,
+            recipient=recipient,
+        )
+        if later:
+            self._book.note_handover(noted)
+            self.want(unit)
+            return
+        done = await self._counter.dispense(pack, recipient)
+        self._book.note_handover(replace(noted, tx_id=done.transaction))
+        await self._settlement.wait_for(done.transaction)
+
+    async def undo(self, pack: Pack, pharmacist: bytes, now_s: int) -> None:
+        """Return a pack to stock that was given out by mistake.
+
+        Raises:
+            TradeError: this member has not dispensed it, or the ledger refused it or did not answer in time.
+        """
+        unit = self._stock.unit(pack)
+        noted = Handover(
+            gtin=pack.gtin,
+            serial=pack.serial,
+            series=unit.series,
+            number=unit.number,
+            time_s=now_s,
+            act="undo",
+            pharmacist=pharmacist,
+            recipient=b"",
+            tx_id=b"",
+        )
+        async with self._reporting:
+            if self._book.unreported(unit):
+                dispensing = self._own_dispensing(unit)
+                self._book.close_handover(unit, dispensing or b"")
+                if dispensing is None:
+                    self._book.note_handover(noted)
+                    return
+        for done in await self._mistakes.undo([pack]):
+            self._book.note_handover(replace(noted, tx_id=done.transaction))
+            await self._settlement.wait_for(done.transaction)
+
+    def current(self, unit: Unit) -> Handover | None:
+        """Return how a pack was given out; None if it is in stock, or was not given out at this counter."""
+        dispensing = self._own_dispensing(unit)
+        return next((each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing)), None)
+
+    def _own_dispensing(self, unit: Unit) -> bytes | None:
+        dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
+        return dispensed.transaction if dispensed is not None and self._book.is_own(dispensed.holder) else None
+
+    @override
+    async def keys_due(self) -> list[Unit]:
+        """Return the packs that were given out while cut off, and that the ledger has neither accepted nor refused."""
+        return [Unit(each.series, each.number) for each in self._book.unreported() if each.refusal is None]
+
+    @override
+    async def work(self, keys: Sequence[Unit]) -> set[Unit]:
+        """Report the packs. A refused pack stays in the book, with the reason."""
+        for unit in keys:
+            async with self._reporting:
+                for each in self._book.unreported(unit):  # It may have been undone meanwhile.
+                    if each.refusal is None and self.is_connected():
+                        await self._report(each, unit)
+        return {*await self.keys_due()}
+
+    async def _report(self, handover: Handover, unit: Unit) -> None:
+        pack = Pack(handover.gtin, handover.serial)
+        try:
+            # An earlier attempt may have been committed after its time limit.
+            if self._own_dispensing(unit) is None:
+                done = await self._counter.dispense(pack, handover.recipient, given_s=handover.time_s)
+                await self._settlement.wait_for(done.transaction)
+        except TradeError as error:
+            log.warning("%s of %s was given out, but is not reported: %s", pack, pack.gtin, error)
+            if error.code.startswith("product.") and self._own_dispensing(unit) is None:
+                self._book.close_handover(unit, None, error.code)
+                self._book.note_part(*unit, handover.recipient)  # A recall must still find the patient.
+        if dispensing := self._own_dispensing(unit):
+            booked = UNITS.get(self._context.state, unit_id(*unit)).dispensed
+            given = booked and self._book.given(booked.patient)
+            if not given or given.patient != handover.recipient:
+                # Somebody else has booked the pack out meanwhile. A recall must still find who really got it.
+                self._book.note_part(*unit, handover.recipient)
+            self._book.close_handover(unit, dispensing)

@@ -1,0 +1,1044 @@
+"""Reads what an event says about goods, and compares that with the ledger.
+
+The sections on reading use only the event. Those on comparing tell which part of it the ledger can prove, whose act it
+is, and whether it is there already. ``acts`` submits the calls for what is still missing.
+"""
+
+import re
+from calendar import monthrange
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+import trio
+
+from caretrace.protocol import gs1
+from caretrace.protocol.gs1 import Gs1Error
+from caretrace.protocol.product import Level, Reason, Run, lot_id, product_id, unit_id
+from caretrace.protocol.product_state import (
+    COMPANY_PREFIXES,
+    HOLDINGS,
+    LOTS,
+    REGULATORS,
+    SERIES,
+    UNITS,
+    LotEntry,
+    Runs,
+    contain,
+    holds,
+    joined,
+    meet,
+)
+from node.hospital.supply_chain.epcis.document import NO_NAMESPACE
+from node.hospital.supply_chain.epcis.model import (
+    BUSINESS_STEP,
+    DISPOSITION,
+    AggregationEvent,
+    AnyEvent,
+    Json,
+    ObjectEvent,
+    Quantity,
+    TransformationEvent,
+    Vocabulary,
+    address_of,
+    canonical_uri,
+    expanded,
+    identifiers,
+    milliseconds,
+    things_of,
+)
+from node.hospital.supply_chain.epcis.store import EventStore
+from node.hospital.supply_chain.stock import Pack, Terms, TradeError, runs_by_series
+from node.hospital.supply_chain.verification import LEARN_TIMEOUT_S
+from node.hospital.supply_chain.wiring import SupplyChain
+from node.ledger.contracts.entries import acts_for, present_name
+from node.ledger.views.rendering import show_time_s
+from storage.ledger import Ledger
+
+# --- Reading: the condition of goods ----------------------------------------------------------------------------------
+# An event's ``disposition`` describes the goods at the time of the event. A ``persistentDisposition`` stays true until
+# another event unsets it.
+
+
+QUARANTINE_REASONS: dict[str, Reason] = {
+    "stolen": "missing",
+    "damaged": "damaged",
+    "needs_replacement": "damaged",
+    "no_pedigree_match": "suspect",
+    "non_conformant": "suspect",
+    "non_sellable_other": "suspect",
+    "unavailable": "suspect",
+    "unknown": "suspect",
+}
+"""Dispositions that put packs into quarantine, with the reason: the goods must not be used, or nobody knows."""
+_LINE_STEPS = frozenset(("commissioning", "packing", "unpacking"))
+"""Packaging lines such as Optel's write the disposition ``unknown`` in these steps when they have nothing to report."""
+_SOUND_WORDS = frozenset(("available", "conformant", "sellable_accessible", "sellable_not_accessible"))
+GIVEN_WORDS = frozenset(("dispensed", "retail_sold"))
+ENDED_WORDS = frozenset(("inactive", "disposed"))
+
+
+class Condition(NamedTuple):
+    """The dispositions that hold after an event, and those that it ends."""
+
+    words: frozenset[str]
+    ended: frozenset[str]
+
+    @property
+    def is_recalled(self) -> bool:
+        """Whether the event says that the goods are recalled."""
+        return "recalled" in self.words
+
+    @property
+    def is_destroyed(self) -> bool:
+        """Whether the event says that the goods are destroyed."""
+        return "destroyed" in self.words
+
+    @property
+    def is_given(self) -> bool:
+        """Whether the event says that a patient has the whole pack."""
+        return bool(self.words & GIVEN_WORDS)
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether the event says that the goods may be used."""
+        return bool(self.words & _SOUND_WORDS)
+
+    @property
+    def reason(self) -> Reason | None:
+        """Why the goods must go into quarantine; None if they need not."""
+        return next((reason for word, reason in QUARANTINE_REASONS.items() if word in self.words), None)
+
+
+def condition_of(event: AnyEvent) -> Condition:
+    """Return what an event says about the condition of its goods."""
+    lasting = event.persistent_disposition
+    words = _bare(filter(None, [event.disposition]))
+    if "unknown" in words and event.biz_step and _short_word(event.biz_step, BUSINESS_STEP) in _LINE_STEPS:
+        words = frozenset()
+    return Condition(words | _bare((lasting and lasting.set) or ()), _bare((lasting and lasting.unset) or ()))
+
+
+def _bare(words: Iterable[str]) -> frozenset[str]:
+    return frozenset(_short_word(word, DISPOSITION) for word in words)
+
+
+def _short_word(word: str, vocabulary: Vocabulary) -> str:
+    """Return a GS1 word without its address. Other words keep their address."""
+    return address_of(word, vocabulary).removeprefix(vocabulary.address)
+
+
+# --- Reading: business steps ------------------------------------------------------------------------------------------
+# Goods leave their sender with ``departing``, and change hands with ``accepting``. Systems that do not report these
+# moments separately use ``shipping`` or ``consigning``, and ``receiving``.
+
+
+SHIPPING = frozenset(("shipping", "consigning", "departing"))
+RECEIVING = frozenset(("receiving", "accepting"))
+GIVING = frozenset(("dispensing", "retail_selling"))
+"""A patient or a ward gets the goods."""
+ENDING = frozenset(("decommissioning", "destroying", "sampling"))
+"""The goods cannot be used afterwards. By GS1's definition, ``sampling`` destroys them."""
+
+
+def is_ending(event: AnyEvent, said: Condition) -> bool:
+    """Tell whether goods cannot be used any more after an event. ``said`` is the condition that it reports."""
+    return getattr(event, "action", None) == "DELETE" or step_of(event) in ENDING or said.is_destroyed
+
+
+def step_of(event: AnyEvent) -> str | None:
+    """Return the business step of an event: a GS1 word, or the full address of any other step."""
+    return _short_word(event.biz_step, BUSINESS_STEP) if event.biz_step else None
+
+
+# --- Reading: packs, containers and lots ------------------------------------------------------------------------------
+
+
+class NamedGoods(NamedTuple):
+    """The packs and containers that an event names. The ledger follows nothing else."""
+
+    packs: list[Pack]
+    containers: list[str]
+
+
+def named(uris: Iterable[str]) -> NamedGoods:
+    """Find packs and containers in a list of URIs."""
+    found = NamedGoods([], [])
+    for elements in filter(None, map(identifiers, uris)):
+        if "01" in elements and "21" in elements:
+            found.packs.append(Pack(elements["01"], elements["21"], elements.get("10"), elements.get("17")))
+        elif "00" in elements:
+            found.containers.append(elements["00"])
+    return found
+
+
+def goods_of(event: AnyEvent) -> NamedGoods:
+    """Return the packs and containers that an event names. For a transformation, return only those that were used."""
+    return named(uri for role, uri in things_of(event) if role in ("epc", "parent", "input"))
+
+
+def lots_in(quantities: Iterable[Quantity]) -> list[Mapping[str, str]]:
+    """Return the lots in a list of quantities."""
+    classes = (identifiers(each.epc_class) or {} for each in quantities)
+    return [elements for elements in classes if "01" in elements and "10" in elements]
+
+
+def count_of(quantity: Quantity) -> int | None:
+    """Return a quantity as a number of packs; None if it is missing, or a measure such as a weight."""
+    is_counted, number = quantity.uom in (None, "C62", "EA", "H87"), quantity.quantity  # One, each, and piece.
+    return int(min(number, 1 << 40)) if is_counted and number and number % 1 == 0 else None
+
+
+def quantities_of(event: AnyEvent) -> list[Quantity]:
+    """Return the quantities in all lists of an event."""
+    return [each for field in _QUANTITIES for each in getattr(event, field, ())]
+
+
+# --- Reading: the lot and the expiry of new packs ---------------------------------------------------------------------
+# They are in GS1's current fields, or where older systems write them.
+
+
+_GS1_FIELDS = (
+    ("urn:epcglobal:cbv:mda:", "lotNumber", "itemExpirationDate"),
+    ("https://gs1.org/voc/", "hasBatchLotNumber", "expirationDate"),
+    ("https://ref.gs1.org/voc/", "hasBatchLotNumber", "expirationDate"),
+)
+"""Each namespace with its fields for the lot and the expiry."""
+_US_HEALTHCARE_FIELDS = (
+    ("http://epcis.gs1us.org/hc/ns", "lotNumber", "itemExpirationDate"),
+    ("http://epcis.gs1us.org/hc/ns/", "lotNumber", "itemExpirationDate"),
+)
+_SAP = NO_NAMESPACE + "SAPExtension"
+_OPTEL = "optelvision.extension.epcis" + "extension"
+_MONTH = re.compile(r"(\d{4}-\d{2})(?:-00)?", re.ASCII)
+_ZONED_DAY = re.compile(r"(\d{4}-\d{2}-\d{2})(?:Z|[+\-]\d{2}:\d{2})", re.ASCII)
+
+
+class LotFields(NamedTuple):
+    """The lot and the expiry as an event has them, not checked yet. A missing value is None."""
+
+    lot: object
+    expiry: object
+
+
+def lot_fields(fields: Json, prefixes: Mapping[str, str]) -> LotFields:
+    """Return the lot and the expiry among an event's fields, whose names are expanded. The ``ilmd`` takes priority."""
+    ilmd = {expanded(name, prefixes): value for name, value in fields.get("ilmd", {}).items()}
+    lots, expiries = zip(*_candidates(ilmd), *_candidates(fields), strict=True)
+    return LotFields(*(next((each for each in found if each not in (None, "")), None) for found in (lots, expiries)))
+
+
+def _candidates(fields: Json) -> Iterator[LotFields]:
+    for namespace, lot, expiry in (*_GS1_FIELDS, *_US_HEALTHCARE_FIELDS):
+        yield LotFields(fields.get(namespace + lot), fields.get(namespace + expiry))
+    for extension in _objects(fields.get(_SAP)):
+        for attributes in _objects(extension.get("ObjAttributes") or extension.get("objAttributes")):
+            yield LotFields(attributes.get("LOTNO"), attributes.get("DATEX"))
+    optel = {str(each.get("name")).upper(): each.get("rdf:value") for each in _objects(fields.get(_OPTEL))}
+    yield LotFields(optel.get("BATCH"), optel.get("EXPIRY"))
+
+
+def _objects(value: object) -> list[Json]:
+    """Return the objects in a field that may be missing or repeated."""
+    return [each for each in (value if isinstance(value, list) else [value]) if isinstance(each, dict)]
+
+
+def last_second(expiry: str) -> int:
+    """Return the last second of an expiry date: a day such as ``2029-06-30``, perhaps with a time or zone, or a month.
+
+    Raises:
+        TradeError: it is neither.
+    """
+    zoned = _ZONED_DAY.fullmatch(expiry)
+    day = zoned[1] if zoned else expiry.partition("T")[0]
+    try:
+        if month := _MONTH.fullmatch(day):
+            day = f"{month[1]}-{monthrange(int(month[1][:4]), int(month[1][5:]))[1]}"
+        return int(datetime.fromisoformat(f"{day}T23:59:59+00:00").timestamp())
+    except (ValueError, IndexError):
+        raise TradeError("epcis.incomplete", "an expiry is a day, YYYY-MM-DD, or a month, YYYY-MM", "ilmd") from None
+
+
+# --- Reading: later shipments of the same goods -----------------------------------------------------------------------
+
+
+class Shipment(NamedTuple):
+    """A shipping event with its goods. They are read once, because thousands of events may come before it."""
+
+    event: AnyEvent
+    goods: NamedGoods
+
+
+class LaterShipments:
+    """Indexes the shipping events of one document by the goods that they name.
+
+    If a partner shipped goods to this member, then all earlier events about these goods are partners' acts too.
+    """
+
+    def __init__(self, events: Mapping[int, AnyEvent]) -> None:
+        """Index these events, given by their places in the document."""
+        self._events = events
+        self._shipped: dict[int, Shipment] = {}
+        for place, event in events.items():
+            if step_of(event) in SHIPPING:
+                with suppress(Gs1Error):  # A malformed shipment is refused by itself.
+                    self._shipped[place] = Shipment(event, goods_of(event))
+        self._moments: dict[int, tuple[int, int]] = {}
+        self._naming: dict[str, list[int]] = defaultdict(list)
+        self._around: dict[str, set[str]] = defaultdict(set)
+        if not self._shipped:
+            return
+        times = {place: milliseconds(event.event_time) for place, event in events.items()}
+        # Events with the same time are ordered as in the document, which may list the newest first.
+        direction = -1 if times[min(times)] > times[max(times)] else 1
+        self._moments = {place: (time_ms, direction * place) for place, time_ms in times.items()}
+        for place, shipment in self._shipped.items():
+            for name in _names(shipment.event):
+                self._naming[name].append(place)
+        for event in events.values():
+            if isinstance(event, AggregationEvent) and event.parent_id and event.action != "DELETE":
+                for child in event.child_epcs:
+                    self._around[canonical_uri(child)].add(canonical_uri(event.parent_id))
+
+    def after(self, place: int) -> list[Shipment]:
+        """Return the later shipping events of an event's goods, or of containers around them."""
+        if not self._shipped:
+            return []
+        found, waiting = set[int](), _names(self._events[place])
+        seen = set(waiting)
+        while waiting:
+            name = waiting.pop()
+            found.update(other for other in self._naming.get(name, ()) if self._moments[other] > self._moments[place])
+            outer = self._around.get(name, set()) - seen
+            seen |= outer
+            waiting |= outer
+        return [self._shipped[other] for other in sorted(found)]
+
+
+def _names(event: AnyEvent) -> set[str]:
+    return {canonical_uri(uri) for role, uri in things_of(event) if role in ("epc", "parent", "input")}
+
+
+# --- Comparing: what the ledger does not prove ------------------------------------------------------------------------
+# What the ledger does not prove is stored as an observation of the event's sender, in the field ``observed``.
+
+
+Observed = Literal["goods", "packs", "container", "receiver", "partner", "lot", "condition", "declared_wrong"]
+OBSERVED_WORDS: Mapping[Observed, str] = {
+    "goods": "the ledger does not have all goods that the event names",
+    "packs": "the event names an amount of a lot: the ledger needs its serial numbers, or a number if it has none",
+    "container": "the ledger does not have this case, only the packs in it",
+    "receiver": "no destination is a member: the ledger does not have this shipment",
+    "partner": "it happened at another member's place: the ledger has it once that member reports it",
+    "lot": "the event has no lot number or no expiry: the ledger has packs only with both",
+    "condition": "on the ledger some of these goods are still recalled, in quarantine or out of use",
+    "declared_wrong": "the event had been declared wrong, and was not carried out",
+}
+
+
+class UnprovenError(Exception):
+    """The ledger does not confirm an event, and this member cannot change that. The event is stored as an observation.
+
+    ``transactions`` are the calls that carried out the rest of the event.
+    """
+
+    def __init__(self, observed: Observed, transactions: Sequence[bytes] = ()) -> None:
+        """Give the reason."""
+        super().__init__(OBSERVED_WORDS[observed])
+        self.observed: Observed = observed
+        self.transactions = transactions
+
+
+# --- Comparing: the part that the ledger can prove --------------------------------------------------------------------
+
+
+Contents = Mapping[str, tuple[str, ...]]
+"""The contents of containers according to earlier events, as canonical URIs."""
+CONTAINER_DEPTH_MAX = 8
+_THINGS = ("epc_list", "child_epcs", "input_epc_list", "output_epc_list")
+_QUANTITIES = ("quantity_list", "child_quantity_list", "input_quantity_list", "output_quantity_list")
+_OTHER_STEP = BUSINESS_STEP.address + "other"
+"""Replaces the step of a shipment that is not on the ledger. An event without any step could start a recall."""
+
+
+class LedgerPart(NamedTuple):
+    """An event with only those goods that the ledger follows; None if it follows none of them.
+
+    ``observed`` says what the ledger does not prove. ``missing`` are serial numbers and lots that nobody commissioned.
+    """
+
+    event: AnyEvent | None
+    observed: tuple[Observed, ...] = ()
+    missing: tuple[str, ...] = ()
+
+
+class LedgerParts:
+    """Tells which goods of an event the ledger follows.
+
+    The ledger follows packs of products that a member makes, and containers with an SSCC. A case with an SGTIN is
+    replaced by the packs in it, which are known from earlier events.
+    """
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger, store: EventStore) -> None:
+        """Read only."""
+        self._trade = trade
+        self._ledger = ledger
+        self._store = store
+        self._origin = Origin(trade, ledger)
+        self._products: set[str] = set()
+
+    def contents(self, uris: Iterable[str]) -> Contents:
+        """Return the contents of these containers, and of the containers inside them."""
+        found: dict[str, tuple[str, ...]] = {}
+        asked = set(map(canonical_uri, uris))
+        for _ in range(CONTAINER_DEPTH_MAX):
+            inside = self._store.contents(asked) if asked else {}
+            found |= inside
+            asked = {uri for children in inside.values() for uri in children} - found.keys()
+        return found
+
+    def of(self, event: AnyEvent, contents: Contents) -> LedgerPart:
+        """Return the part of an event that the node must check or put on the ledger."""
+        if not COMPANY_PREFIXES.get(self._ledger.state):
+            return LedgerPart(event)  # The members have not registered any company prefix yet, so accept all products.
+        changes: dict[str, tuple[Any, ...]] = {}
+        named_count = missing_count = 0
+        for field in (*_THINGS, *_QUANTITIES):
+            things = getattr(event, field, None) or ()
+            found = self._followed_in(event, field, things, contents)
+            if things and (contents or [] in found):
+                changes[field] = _joined(found)
+            named_count += len(things)
+            missing_count += found.count([])
+        if not named_count and isinstance(event, AggregationEvent) and event.parent_id:
+            named_count, missing_count = 1, not self._followed(event.parent_id, contents, set())
+        if named_count and missing_count == named_count:
+            return LedgerPart(None, ("goods",))
+        part: AnyEvent = msgspec.structs.replace(event, **changes) if changes else event
+        observed: tuple[Observed, ...] = ("goods",) if missing_count or not named_count else ()
+        if isinstance(part, AggregationEvent) and part.action != "OBSERVE" and not _is_sscc(part.parent_id):
+            return LedgerPart(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
+        if self._goes_to_others(part):
+            return LedgerPart(msgspec.structs.replace(part, biz_step=_OTHER_STEP), (*observed, "receiver"))
+        return LedgerPart(part, tuple(dict.fromkeys((*observed, *self._unproven_quantities(part)))))
+
+    def _unproven_quantities(self, event: AnyEvent) -> Iterator[Observed]:
+        """Yield why the ledger cannot move or give out amounts that an event names."""
+        step, is_packing = step_of(event), isinstance(event, AggregationEvent) and event.action != "OBSERVE"
+        is_moved = step in SHIPPING | RECEIVING
+        if makes_packs(event) or not (is_moved or is_packing or step in GIVING | ENDING):
+            return
+        for each in getattr(event, "quantity_list", ()) or getattr(event, "child_quantity_list", ()):
+            elements = identifiers(each.epc_class) or {}
+            if not self._is_lot(each):
+                yield "goods"
+            elif self._origin.is_counted(elements["01"], elements["10"]):
+                if count_of(each) is None:
+                    yield "packs"
+            elif is_moved and hasattr(event, "quantity_list"):
+                yield "packs"
+
+    async def learn(self, event: AnyEvent) -> None:
+        """Fetch the lists that tell whether the lots in an event's quantities have serial numbers."""
+        for each in lots_in(quantities_of(event)):
+            gtin, lot = each["01"], each["10"]
+            if LOTS.get(self._ledger.state, lot_id(gtin, lot)) and not self._trade.lot_stock.series(gtin, lot):
+                with trio.move_on_after(LEARN_TIMEOUT_S):
+                    await self._trade.lists.learn(gtin)
+
+    async def without_missing(self, part: LedgerPart) -> LedgerPart:
+        """If an event recalls goods or puts them into quarantine, leave out packs and lots that nobody commissioned.
+
+        Otherwise one misprint in a recall would keep the other packs in use. If no pack is known, the event stays as it
+        is.
+        """
+        event = part.event
+        if not isinstance(event, ObjectEvent) or event.action == "ADD" or step_of(event) in SHIPPING | RECEIVING:
+            return part
+        said = condition_of(event)
+        if not said.is_recalled and said.reason is None:
+            return part
+        missing: dict[str, str] = {}
+        for uri in event.epc_list or ():
+            for pack in named([uri]).packs:
+                shown = await self._trade.verification.judge(pack, with_proof=False)
+                if shown.verdict in ("unknown", "wrong-lot"):
+                    missing[uri] = pack.serial
+        for quantity in event.quantity_list:
+            if (lot := (identifiers(quantity.epc_class) or {}).get("10")) and not self._is_lot(quantity):
+                missing[quantity.epc_class] = f"lot {lot}"
+        known = tuple(uri for uri in event.epc_list or () if uri not in missing)
+        known_lots = tuple(each for each in event.quantity_list if each.epc_class not in missing)
+        if not missing or not (known or known_lots):
+            return part
+        observed = dict.fromkeys((*part.observed, "goods"))
+        event = msgspec.structs.replace(event, epc_list=known, quantity_list=known_lots)
+        return LedgerPart(event, tuple(observed), tuple(missing.values()))
+
+    def _followed_in(
+        self, event: AnyEvent, field: str, things: Sequence[Any], contents: Contents
+    ) -> list[list[str]] | list[list[Quantity]]:
+        """Return, for each thing in a field of an event, the goods that the ledger follows."""
+        if field in _QUANTITIES:
+            is_new = field == "output_quantity_list" or makes_packs(event)
+            return [[each] if self._is_followed_kind(each, is_new=is_new) else [] for each in things]
+        if field == "output_epc_list" or (field == "epc_list" and makes_packs(event)):
+            products = [(identifiers(uri) or {}).get("01") for uri in things]
+            made = {gtin for gtin in set(products) if gtin and self._is_made(gtin)}
+            return [[uri] if gtin in made else [] for uri, gtin in zip(things, products, strict=True)]
+        return [self._followed(uri, contents, set()) for uri in things]
+
+    def _followed(self, uri: str, contents: Contents, seen: set[str]) -> list[str]:
+        """Return a pack or container if the ledger follows it. For a case with an SGTIN, return its contents."""
+        elements, inside = identifiers(uri) or {}, list[str]()
+        name = canonical_uri(uri) if contents else ""
+        if name in contents and name not in seen:
+            seen.add(name)
+            inside = [each for child in contents[name] for each in self._followed(child, contents, seen)]
+        if "00" in elements:
+            is_expected = bool(inside) if name in contents else self._origin.member_of(uri) is not None
+            return [uri] if is_expected or self._trade.book.labelled(elements["00"]) else []
+        if "01" not in elements or "21" not in elements:
+            return []
+        return [uri, *inside] if self._is_product(elements["01"]) else inside
+
+    def _is_made(self, gtin: str) -> bool:
+        """Tell whether the ledger has packs of a product, or this member makes it."""
+        return self._is_product(gtin) or self._origin.is_maker(gtin)
+
+    def _is_followed_kind(self, quantity: Quantity, *, is_new: bool) -> bool:
+        elements = identifiers(quantity.epc_class) or {}
+        is_packs = is_new and "10" in elements and count_of(quantity) is not None
+        return "01" in elements and (self._is_made if is_packs else self._is_product)(elements["01"])
+
+    def _is_product(self, gtin: str) -> bool:
+        """Tell whether packs of a product were ever commissioned on the ledger."""
+        if gtin not in self._products:
+            trail = self._ledger.trail(product_id(gtin), limit=1)
+            if not self._trade.serials.known_until(gtin) and next(trail, None) is None:
+                return False
+            self._products.add(gtin)
+        return True
+
+    def _is_lot(self, quantity: Quantity) -> bool:
+        elements = identifiers(quantity.epc_class) or {}
+        return "10" in elements and LOTS.get(self._ledger.state, lot_id(elements["01"], elements["10"])) is not None
+
+    def _goes_to_others(self, event: AnyEvent) -> bool:
+        """Tell whether this member ships goods to a receiver that is not a member."""
+        if step_of(event) not in SHIPPING or getattr(event, "action", None) in (None, "DELETE"):
+            return False
+        if any(self._origin.member_of(end.destination) for end in event.destination_list):
+            return False
+        things = named(uri for role, uri in things_of(event) if role in ("epc", "parent"))
+        return not (self._origin.is_shipped(None, *things) or self._origin.is_partners_shipping(event, *things))
+
+
+def makes_packs(event: AnyEvent) -> bool:
+    """Tell whether the packs in an event's ``epcList`` are new."""
+    return isinstance(event, ObjectEvent) and event.action == "ADD"
+
+
+def _joined(found: Iterable[Iterable[Any]]) -> tuple[Any, ...]:
+    """Return all things in order, without duplicates. Different spellings of a URI count as the same thing."""
+    things = [thing for each in found for thing in each]
+    return tuple({canonical_uri(thing) if isinstance(thing, str) else thing: thing for thing in things}.values())
+
+
+def _is_sscc(uri: str | None) -> bool:
+    return uri is not None and "00" in (identifiers(uri) or {})
+
+
+# --- Comparing: whose act an event is ---------------------------------------------------------------------------------
+
+
+TOLD_TRIES = 50
+TOLD_PAUSE_S = 0.1
+
+
+class Origin:
+    """Finds out which member did what an event reports, and whether it is already on the ledger.
+
+    A file may contain the whole history of goods. The node only puts this member's own acts on the ledger.
+    """
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+        """Read only."""
+        self._trade = trade
+        self._ledger = ledger
+
+    def member_of(self, uri: str) -> str | None:
+        """Return the member whose company prefix is at the beginning of a GLN or SSCC."""
+        elements = identifiers(uri) or {}
+        number = next((elements[ai] for ai in ("417", "414", "00") if ai in elements), None)
+        rights = COMPANY_PREFIXES.get(self._ledger.state)
+        return next((each.member for each in rights if number and gs1.is_of_company(number, each.prefix)), None)
+
+    def is_maker(self, gtin: str) -> bool:
+        """Tell whether this member makes a product."""
+        rights = COMPANY_PREFIXES.get(self._ledger.state)
+        return any(each.member == self._trade.member and gs1.is_of_company(gtin, each.prefix) for each in rights)
+
+    def is_counted(self, gtin: str, lot: str) -> bool:
+        """Tell whether the ledger has a lot whose packs have no serial numbers.
+
+        Raises:
+            TradeError: it has the lot, but its lists are missing here.
+        """
+        is_known = LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None
+        return is_known and not self._trade.lot_stock.has_serials(gtin, lot)
+
+    def _is_another(self, member: str | None) -> bool:
+        return member not in (None, self._trade.member)
+
+    def is_overseer(self, gtin: str) -> bool:
+        """Tell whether this member makes a product, or is a regulator."""
+        return self.is_maker(gtin) or self._trade.member in REGULATORS.get(self._ledger.state)
+
+    def is_elsewhere(self, event: AnyEvent) -> bool:
+        """Tell whether an event happened at another member's place."""
+        # A read point such as "N/A" or "Line 4" is no URI, and does not show whose place it is.
+        places = [place.id for place in (event.read_point, event.biz_location) if place and ":" in place.id]
+        return bool(places) and self._is_another(self.member_of(places[0]))
+
+    def is_partners_receiving(self, event: AnyEvent) -> bool:
+        """Tell whether another member received the goods, according to the event's destination or else its place."""
+        receivers = {self.member_of(each.destination) for each in event.destination_list} - {None}
+        return self._trade.member not in receivers if receivers else self.is_elsewhere(event)
+
+    async def is_made(self, packs: list[Pack], lot: str, expiry_s: int) -> bool:
+        """Tell whether all these packs are on the ledger, with this lot and expiry."""
+        entry = LOTS.get(self._ledger.state, lot_id(packs[0].gtin, lot))
+        if entry is None or entry.expiry_s // 86_400 != expiry_s // 86_400:
+            return False
+        if not acts_for(self._trade.member, entry.member, self._ledger.state):
+            await self._trade.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
+        try:
+            return all(self._trade.stock.unit(Pack(pack.gtin, pack.serial, lot)) for pack in packs)
+        except TradeError:
+            return False
+
+    def is_packed(self, event: AggregationEvent, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether a container already has these contents, or was packed by the partner that it came from."""
+        is_partners = bool(self._trade.book.labelled(sscc)) and self.is_elsewhere(event)
+        return is_partners or self.has_inside(sscc, packs, containers)
+
+    def is_partners_packing(self, event: AggregationEvent, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether another member packed or unpacked goods that never came here, by its place or its label."""
+        is_partners = self.is_elsewhere(event) or self._is_another(self.member_of(event.parent_id or ""))
+        return is_partners and not any(self._places(packs, containers))
+
+    def has_inside(self, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether a closed container with this label contains all these goods."""
+        book, stock = self._trade.book, self._trade.stock
+        for entry in filter(None, (HOLDINGS.get(self._ledger.state, holding) for holding in book.labelled(sscc))):
+            inside = {sscc for sscc in containers if set(book.labelled(sscc)) & set(entry.holdings)}
+            units = map(stock.unit, packs)
+            is_full = all(holds(entry.runs_of(unit.series), unit.number) for unit in units)
+            if entry.is_closed and is_full and len(inside) == len(containers):
+                return True
+        return False
+
+    def is_before_arrival(
+        self, event: AnyEvent, packs: list[Pack], containers: list[str], *, is_shipment_enough: bool = False
+    ) -> bool:
+        """Tell whether an event happened before the goods last arrived here, so that another member had them.
+
+        The time of arrival comes from this member's own receiving event. Without one, return False. But with
+        ``is_shipment_enough``, use the time of the shipment instead, although senders may report shipments late.
+        """
+        arrived_ms = self._arrived_ms(packs, containers, is_shipment_enough=is_shipment_enough)
+        return arrived_ms is not None and milliseconds(event.event_time) < arrived_ms
+
+    def is_after_arrival(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether an event happened after the goods last arrived here."""
+        arrived_ms = self._arrived_ms(packs, containers, is_shipment_enough=True)
+        return arrived_ms is not None and milliseconds(event.event_time) > arrived_ms
+
+    def _arrived_ms(self, packs: list[Pack], containers: list[str], *, is_shipment_enough: bool) -> int | None:
+        """Return when goods last arrived here; None if they never did, or the time is unknown."""
+        arrivals = self._arrivals(packs, containers)
+        if not arrivals:
+            return None
+        shipped_s, shipment = max(arrivals)
+        arrived_ms = self._trade.book.arrived_ms(shipment)
+        return (shipped_s + 1) * 1000 if arrived_ms is None and is_shipment_enough else arrived_ms
+
+    def note_arrival(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> None:
+        """Store when goods arrived, from this member's own receiving event."""
+        if arrivals := self._arrivals(packs, containers):
+            self._trade.book.note_arrival(max(arrivals)[1], milliseconds(event.event_time))
+
+    def _arrivals(self, packs: list[Pack], containers: list[str]) -> list[tuple[int, bytes]]:
+        """Return the shipments that brought goods to this member, each with the time (seconds) at which it was sent."""
+        known = ((shipment, self._trade.book.terms_of(shipment)) for shipment in self._way(packs, containers))
+        return [
+            (terms.parties.time_s, shipment)
+            for shipment, terms in known
+            if terms is not None and acts_for(self._trade.member, terms.parties.receiver, self._ledger.state)
+        ]
+
+    def had_sender(self, sscc: str) -> bool:
+        """Tell whether another member has shipped a container to this one."""
+        book = self._trade.book
+        outermost = (book.terms_of(self.around(holding)) for holding in book.labelled(sscc))
+        return any(terms and self.parties(terms)[0] != self._trade.member for terms in outermost)
+
+    def had_others(self, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether another member received these goods before they were shipped here."""
+        return len(self._way(packs, containers)) > 1
+
+    def is_unpacked(self, event: AggregationEvent, sscc: str) -> bool:
+        """Tell whether a container is already open, or was opened by the partner that it came from."""
+        is_known = bool(self._trade.book.labelled(sscc))
+        is_partners = self.is_elsewhere(event) and bool(self._way([], [sscc]))
+        return is_known and (is_partners or not self._trade.containers.is_closed(sscc))
+
+    def is_taken_out(self, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether these goods are in an opened container with this label, so that they are already taken out."""
+        book, stock, state = self._trade.book, self._trade.stock, self._ledger.state
+        known = [(holding, HOLDINGS.get(state, holding)) for holding in book.labelled(sscc)]
+        opened = {holding: entry for holding, entry in known if entry is not None and not entry.is_closed}
+        held = [stock.find(stock.unit(pack)) for pack in packs]
+        inside = {holding for entry in opened.values() for holding in entry.holdings}
+        return (
+            bool(held or containers)
+            and all(each is not None and each.holding in opened for each in held)
+            and all(set(book.labelled(label)) & inside for label in containers)
+        )
+
+    def is_partners_shipping(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether another member shipped these goods.
+
+        This is so if the event names another source, this member as the destination, or another member's place.
+        Otherwise compare the event with the shipments that brought the goods here.
+        """
+        sources = {self.member_of(each.source) for each in event.source_list} - {None}
+        if sources:
+            return self._trade.member not in sources
+        receivers = {self.member_of(each.destination) for each in event.destination_list} - {None}
+        # A partner's place proves nothing for goods that never came from a partner: this member may use its warehouse.
+        way = self._way(packs, containers)
+        if self._trade.member in receivers or (way and self.is_elsewhere(event)):
+            return True
+        documents = {each.biz_transaction[:128] for each in event.biz_transaction_list}
+        for shipment in way:
+            terms = self._trade.book.terms_of(shipment)
+            if terms is None:
+                continue
+            sender, receiver = self.parties(terms)
+            if receiver in receivers and sender != self._trade.member:
+                is_earlier = milliseconds(event.event_time) <= terms.parties.time_s * 1000
+                if is_earlier or documents & set(terms.parties.documents):
+                    return True
+        return False
+
+    def have_arrived(self, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether this member has received these goods from another one, and they are not in transit to it now."""
+        entries = (HOLDINGS.get(self._ledger.state, shipment) for shipment in self.shipments_of(packs, containers))
+        time_ms = self._ledger.head.header.time_ms
+        transfers = (entry.on_its_way(time_ms) for entry in entries if entry is not None)
+        is_arriving = any(transfer is not None and self._trade.book.is_own(transfer.receiver) for transfer in transfers)
+        return not is_arriving and bool(self._arrivals(packs, containers))
+
+    def shipments_of(self, packs: list[Pack], containers: list[str]) -> set[bytes]:
+        """Return the outermost holdings that contain the first pack and the containers."""
+        return {self.around(place) for place in self._places(packs, containers)}
+
+    def is_known(self, packs: list[Pack]) -> bool:
+        """Tell whether this node knows these packs as commissioned. It may still lack their maker's list."""
+        try:
+            return all(self._trade.stock.unit(pack) for pack in packs)
+        except (TradeError, Gs1Error):
+            return False
+
+    async def wait_until_announced(self, packs: list[Pack], containers: list[str]) -> None:
+        """Give the sender's node some time to announce its shipments."""
+        stock, book = self._trade.stock, self._trade.book
+        for _ in range(TOLD_TRIES):
+            places = (stock.find(stock.unit(pack), arriving=True) for pack in packs[:1])
+            if all(places) and all(map(book.labelled, containers)):
+                break
+            await trio.sleep(TOLD_PAUSE_S)
+
+    def _way(self, packs: list[Pack], containers: list[str]) -> set[bytes]:
+        """Return the shipments that brought goods here; none if this member made them."""
+        book = self._trade.book
+        return {shipment for place in self._places(packs, containers) for shipment in book.lineage_of(place)}
+
+    def _places(self, packs: list[Pack], containers: list[str]) -> Iterable[bytes]:
+        """Yield the known holdings of the first pack and of the containers."""
+        for pack in packs[:1]:
+            for unit in self._trade.serials.find(pack.gtin, pack.serial):
+                held = self._trade.stock.find(unit, arriving=True, leaving=True)
+                if held is not None:
+                    yield held.holding
+        for sscc in containers:
+            yield from self._trade.book.labelled(sscc)
+
+    def is_shipped(self, receiver: str | None, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether this member has shipped these goods, to ``receiver`` if given, and has not got them back."""
+        outermost = self.shipments_of(packs, containers)
+        for shipment in outermost:
+            terms, entry = self._trade.book.terms_of(shipment), HOLDINGS.get(self._ledger.state, shipment)
+            if terms is None or entry is None or self._trade.stock.key_of(self._ledger.state, entry):
+                return False
+            sender, its_receiver = self.parties(terms)
+            if sender != self._trade.member or receiver not in (None, its_receiver):
+                return False
+        return bool(outermost)
+
+    def parties(self, terms: Terms) -> tuple[str, str]:
+        """Return the present names of a shipment's sender and receiver, which may have merged into other members."""
+        state = self._ledger.state
+        return present_name(terms.parties.sender, state), present_name(terms.parties.receiver, state)
+
+    def around(self, holding: bytes) -> bytes:
+        """Return the outermost holding that contains a holding."""
+        while (entry := HOLDINGS.get(self._ledger.state, holding)) is not None and entry.inside is not None:
+            holding = entry.inside
+        return holding
+
+    def is_here(self, packs: list[Pack], containers: list[str]) -> bool:
+        """Tell whether this member holds all these goods now."""
+        stock = self._trade.stock
+        try:
+            return all(stock.find(stock.unit(pack)) for pack in packs) and all(map(stock.container, containers))
+        except (TradeError, Gs1Error):
+            return False
+
+
+# --- Comparing: the condition of goods --------------------------------------------------------------------------------
+
+
+class Conditions:
+    """Compares the condition that an event reports with the ledger."""
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+        """Read only."""
+        self._trade = trade
+        self._ledger = ledger
+
+    def _units(self, packs: Sequence[Pack], containers: Sequence[str]) -> Mapping[bytes, Runs]:
+        """Return packs, and the packs in closed containers, by series."""
+        found = runs_by_series(map(self._trade.stock.unit, packs))
+        for sscc in containers:
+            for _, holding in self._trade.containers.closed(sscc):
+                for stock in holding.stock:
+                    found[stock.series] = joined(found.get(stock.series, ()), stock.runs)
+        return found
+
+    def _recalled(self, series: bytes) -> Runs:
+        entry, lot = self._trade.stock.series_and_lot(series)
+        return entry.recalled if lot.level is None else (Run(0, entry.count),)
+
+    def _quarantined(self, series: bytes) -> Runs:
+        entry = SERIES.get(self._ledger.state, series)
+        return () if entry is None else entry.quarantined
+
+    def _ended(self, series: bytes) -> Runs:
+        entry = SERIES.get(self._ledger.state, series)
+        return () if entry is None else entry.ended
+
+    def are_recalled(self, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
+        """Tell whether all these goods are recalled."""
+        units = self._units(packs, containers)
+        return all(contain(self._recalled(series), runs) for series, runs in units.items())
+
+    def hold(self, said: Condition, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
+        """Tell whether the ledger confirms an event that says goods are recalled or in quarantine."""
+        if not said.is_recalled and said.reason is None:
+            return True
+        return all(
+            (not said.is_recalled or contain(self._recalled(series), runs))
+            and (said.reason is None or contain(self._quarantined(series), runs))
+            for series, runs in self._units(packs, containers).items()
+        )
+
+    def are_barred(self, packs: Sequence[Pack], containers: Sequence[str]) -> bool:
+        """Tell whether some of these goods are recalled, in quarantine or out of use."""
+        closed = [sscc for sscc in containers if self._trade.containers.is_closed(sscc)]
+        return any(
+            meet(joined(self._recalled(series), joined(self._quarantined(series), self._ended(series))), runs)
+            for series, runs in self._units(packs, closed).items()
+        )
+
+    def is_lot_recalled(self, gtin: str, lot: str, level: Level = 3) -> bool:
+        """Tell whether a whole lot is recalled, at least as severely as ``level``."""
+        entry = LOTS.get(self._ledger.state, lot_id(gtin, lot))
+        return entry is not None and entry.level is not None and entry.level <= level
+
+    def not_aside(self, packs: Sequence[Pack]) -> list[Pack]:
+        """Return the packs that are not in quarantine yet."""
+        units = ((pack, self._trade.stock.unit(pack)) for pack in packs)
+        return [pack for pack, unit in units if not meet(self._quarantined(unit.series), (Run(unit.number, 1),))]
+
+    def is_ended(self, pack: Pack) -> bool:
+        """Tell whether a pack was taken out of use for good."""
+        unit = self._trade.stock.unit(pack)
+        return holds(self._ended(unit.series), unit.number)
+
+    def is_dispensed(self, pack: Pack) -> bool:
+        """Tell whether a patient has a pack."""
+        return UNITS.get(self._ledger.state, unit_id(*self._trade.stock.unit(pack))).dispensed is not None
+
+    def lot_of(self, pack: Pack) -> LotEntry:
+        """Return the lot that a pack belongs to.
+
+        Raises:
+            TradeError: this node knows no such pack.
+        """
+        _, lot = self._trade.stock.series_and_lot(self._trade.stock.unit(pack).series)
+        return lot
+
+    def check_out_of_use(self, said: Condition, packs: Sequence[Pack]) -> None:
+        """If an event reports packs as expired or out of use, check this on the ledger.
+
+        Raises:
+            TradeError: one of the packs may still be dispensed.
+        """
+        if not said.words & (ENDED_WORDS | {"expired"}):
+            return
+        for pack in packs:
+            ends_s = self.lot_of(pack).expiry_s
+            if self.is_dispensed(pack) or self.is_ended(pack):
+                continue
+            if said.words & ENDED_WORDS:
+                detail = "a pack is taken out of use by an event with the action DELETE or the step destroying"
+                raise TradeError("epcis.incomplete", detail, "disposition")
+            if ends_s >= self._ledger.head.header.time_ms // 1000:
+                detail = f"pack {pack.serial} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
+                hint = "if it shows an earlier day, report it with the disposition no_pedigree_match"
+                raise TradeError("product.wrong_expiry", f"{detail}; {hint}", "disposition")
+
+    def check_ended(self, said: Condition, packs: Sequence[Pack], containers: Sequence[str]) -> None:
+        """If an event says that a condition of goods has ended, check this on the ledger.
+
+        Raises:
+            TradeError: the condition still exists, and this event cannot end it.
+        """
+        units = self._units(packs, containers) if said.ended else {}
+        if "recalled" in said.ended and any(meet(self._recalled(series), runs) for series, runs in units.items()):
+            raise TradeError("product.recalled", "a recall does not end", "persistentDisposition")
+        if said.ended & QUARANTINE_REASONS.keys() and any(
+            meet(self._quarantined(series), runs) for series, runs in units.items()
+        ):
+            detail = "only their maker or a regulator ends a quarantine: caretrace product resolve"
+            raise TradeError("product.quarantined", detail, "persistentDisposition")
+        if said.ended & GIVEN_WORDS and any(map(self.is_dispensed, packs)):
+            detail = "a pack comes back from a patient by an event with the step receiving and the disposition returned"
+            raise TradeError("product.already_dispensed", detail, "persistentDisposition")
+
+
+# --- Comparing: partners' acts ----------------------------------------------------------------------------------------
+
+
+class PartnersActs:
+    """Recognises partners' acts, and checks whether they are on the ledger. It never submits calls for them."""
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+        """Read only."""
+        self._trade = trade
+        self._origin = Origin(trade, ledger)
+        self._conditions = Conditions(trade, ledger)
+
+    def is_earlier(self, event: AnyEvent, later_shipments: Sequence[Shipment]) -> bool:
+        """Tell whether an event happened before its goods came here, so that it is a partner's act.
+
+        ``later_shipments`` are the later shipping events of the same goods in its document.
+        """
+        if isinstance(event, ObjectEvent) and event.action == "ADD":
+            return False  # Only the maker commissions packs.
+        if self.came_later(later_shipments):
+            return True
+        step = step_of(event)
+        if step in RECEIVING:
+            return False  # Goods can be received before their sender has reported the shipment.
+        # Be strict with other events: it is worse to miss damaged or dispensed goods than to act on an old report.
+        is_packing = isinstance(event, AggregationEvent) and event.action != "OBSERVE"
+        is_move = is_packing or step in SHIPPING or step == "void_shipping"
+        return self._origin.is_before_arrival(event, *goods_of(event), is_shipment_enough=is_move)
+
+    def came_later(self, shipments: Sequence[Shipment]) -> bool:
+        """Tell whether a partner sent one of these shipments."""
+        for shipment in shipments:
+            with suppress(Gs1Error):  # A malformed shipment is refused by itself, and says nothing about other events.
+                # After goods arrived here, they only move between this member's own places.
+                if self._origin.is_partners_shipping(
+                    shipment.event, *shipment.goods
+                ) and not self._origin.is_after_arrival(shipment.event, *shipment.goods):
+                    return True
+        return False
+
+    async def compare(self, event: AnyEvent) -> bool:
+        """Check a partner's event against the ledger. Return False if it says nothing that the ledger could confirm.
+
+        Raises:
+            TradeError: the event names packs that nobody has commissioned.
+            UnprovenError: the ledger does not confirm the event.
+        """
+        found, said, step = goods_of(event), condition_of(event), step_of(event)
+        await self.observe(found)
+        if isinstance(event, AggregationEvent) and event.action != "OBSERVE":
+            if not self._origin.have_arrived(*found) and not self._is_still_inside(event):
+                raise UnprovenError("partner")
+            return True
+        if step in SHIPPING | RECEIVING | {"void_shipping"}:
+            if not all(map(self._trade.book.labelled, found.containers)):
+                raise UnprovenError("partner")
+            return True
+        is_ended = is_ending(event, said) or isinstance(event, TransformationEvent)
+        if step not in GIVING and not is_ended and said.reason is None and not said.is_recalled:
+            return False
+        is_complete = all(map(self._trade.containers.is_closed, found.containers))
+        if not is_complete or not self._is_so(found, said, step, is_ended=is_ended):
+            raise UnprovenError("partner")
+        return True
+
+    def _is_still_inside(self, event: AggregationEvent) -> bool:
+        outer = named([event.parent_id] if event.parent_id else []).containers
+        inside = named(event.child_epcs)
+        return event.action == "ADD" and bool(outer) and self._origin.has_inside(outer[0], *inside)
+
+    def _is_so(self, found: NamedGoods, said: Condition, step: str | None, *, is_ended: bool) -> bool:
+        """Tell whether goods are in the condition that an event reports."""
+        if step in GIVING or is_ended:
+            is_so = self._conditions.is_dispensed if step in GIVING else self._conditions.is_ended
+            return not found.containers and all(map(is_so, found.packs))
+        return self._conditions.hold(said, *found)
+
+    async def is_known(self, found: NamedGoods, said: Condition, step: str | None, *, is_ended: bool) -> bool:
+        """Tell whether the ledger confirms what happened to goods at another member's place.
+
+        Raises:
+            UnprovenError: it does not, and the other member has to report it.
+        """
+        if step not in GIVING and not is_ended and said.reason is None:
+            return False
+        await self.observe(found)
+        is_so = self._is_so(found, said, step, is_ended=is_ended)
+        # A maker or regulator acts on problems that others report, unless it has received the goods since.
+        is_problem = step not in GIVING and not is_ended and not self._origin.is_here(*found)
+        if not is_so and not (is_problem and all(self._origin.is_overseer(pack.gtin) for pack in found.packs)):
+            raise UnprovenError("partner")
+        return is_so
+
+    async def observe(self, found: NamedGoods) -> None:
+        """Check that the packs that an event names exist.
+
+        Raises:
+            TradeError: nobody has commissioned one of them, or its lot or expiry is different.
+        """
+        for pack in found.packs:
+            shown = await self._trade.verification.judge(pack, with_proof=False)
+            if shown.verdict in ("unknown", "wrong-lot"):
+                detail = f"no pack {pack.serial} of {pack.gtin} was commissioned"
+                if pack.lot is not None:
+                    detail += f" in lot {pack.lot}"
+                raise TradeError("product.no_series", detail, "epcList")
+            if shown.verdict == "wrong-expiry":
+                detail = f"pack {pack.serial} of {pack.gtin} expires on {str(shown.expiry)[:10]}"
+                raise TradeError("product.wrong_expiry", detail, "epcList")

@@ -1,0 +1,1079 @@
+"""Submits the calls that put an event on the ledger, in this member's name.
+
+The ledger refuses events that cannot be true. An event that moves no product, such as a temperature, changes nothing on
+the ledger, but the products that it names must exist.
+
+``Acts`` carries out one event. The other classes handle what takes several events: the answer to a shipment, a
+transformation in which a member makes packs from other goods, and the recall of such packs.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, cast
+
+import trio
+
+from caretrace.keys.did import parse_did
+from caretrace.protocol import gs1
+from caretrace.protocol.barcodes import digital_link
+from caretrace.protocol.gs1 import Gs1Error
+from caretrace.protocol.product import Ending, Level, LotRecalled, Reason, lot_id
+from caretrace.protocol.product_state import LOTS, SERIES
+from node.hospital.supply_chain.epcis.comparison import (
+    GIVING,
+    RECEIVING,
+    SHIPPING,
+    TOLD_PAUSE_S,
+    TOLD_TRIES,
+    Condition,
+    Conditions,
+    LotFields,
+    NamedGoods,
+    Origin,
+    PartnersActs,
+    Shipment,
+    UnprovenError,
+    condition_of,
+    count_of,
+    is_ending,
+    last_second,
+    lot_fields,
+    lots_in,
+    named,
+    step_of,
+)
+from node.hospital.supply_chain.epcis.model import (
+    PREFIXES,
+    AggregationEvent,
+    AnyEvent,
+    AssociationEvent,
+    Event,
+    Json,
+    ObjectEvent,
+    Quantity,
+    TransactionEvent,
+    TransformationEvent,
+    Uri,
+    canonical_uri,
+    expanded,
+    identifiers,
+)
+from node.hospital.supply_chain.epcis.quantities import Counts, Quantities, counts_in
+from node.hospital.supply_chain.epcis.store import EventStore, StoreFullError
+from node.hospital.supply_chain.operations import Agreement, Lot
+from node.hospital.supply_chain.sending import Submission
+from node.hospital.supply_chain.stock import Pack, TradeError
+from node.hospital.supply_chain.wiring import SupplyChain
+from node.ledger.views.rendering import show_time_s
+from storage.ledger import Ledger
+
+log = logging.getLogger("caretrace.epcis")
+
+
+# --- One event --------------------------------------------------------------------------------------------------------
+
+
+OWN_NAMESPACE = "urn:caretrace:"
+"""The namespace of fields for which GS1 has no word: ``patient``, ``ward``, ``recallLevel``."""
+ACCEPTANCE_S = 14 * 86_400
+DOCUMENTS_MAX = 16
+RECALLING_STEPS = (None, "holding")
+"""The business steps of events that start a recall. During others, goods are only reported as recalled."""
+
+
+class OtherEvents(NamedTuple):
+    """What other events say about the goods of an event.
+
+    ``check_sources`` is called before a transformation makes packs. It refuses if packs that were used for them cannot
+    have been used, or expire before the given time. ``made_until_s`` returns the latest expiry of packs that earlier
+    events made without naming their sources. ``later_shipments`` are the later shipping events in the same document.
+    """
+
+    check_sources: Callable[[int], None]
+    made_until_s: Callable[[], int]
+    later_shipments: Sequence[Shipment]
+
+
+class Acts:
+    """Carries out events."""
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+        """Submit calls through ``trade``."""
+        self._trade = trade
+        self._ledger = ledger
+        self._origin = Origin(trade, ledger)
+        self._conditions = Conditions(trade, ledger)
+        self._partners = PartnersActs(trade, ledger)
+        self._quantities = Quantities(trade, ledger)
+
+    def is_partners(self, later_shipments: Sequence[Shipment]) -> bool:
+        """Tell whether one of the later shipments was a partner's. Then the earlier event is that partner's too."""
+        return self._partners.came_later(later_shipments)
+
+    async def carry_out(
+        self, event: AnyEvent, content: Json, prefixes: Mapping[str, str], others: OtherEvents
+    ) -> list[Submission] | None:
+        """Submit the calls for an event. The list is empty if the event moves nothing.
+
+        Returns None if the event is already on the ledger, or is another member's act.
+
+        Raises:
+            TradeError: this member cannot do what the event says, or the event is incomplete.
+            UnprovenError: the event is not on the ledger, and another member has to report it.
+        """
+        if self._partners.is_earlier(event, others.later_shipments):
+            return None if await self._partners.compare(event) else []
+        known = {**prefixes, **PREFIXES}
+        fields = {expanded(name, known): value for name, value in content.items()}
+        ilmd = lot_fields(fields, known)
+        match event:
+            case ObjectEvent():
+                return await self._object(event, fields, ilmd)
+            case AggregationEvent(action="OBSERVE"):
+                about = await self._about_goods(event, event.child_epcs, event.child_quantity_list)
+                return await self._object(about, fields, ilmd)
+            case TransactionEvent(action="ADD" | "OBSERVE"):
+                about = await self._about_goods(event, event.epc_list or (), event.quantity_list)
+                return await self._object(about, fields, ilmd)
+            case AggregationEvent():
+                self._check_reported(event, named(event.child_epcs))
+                counts = self._quantities.of(event.child_quantity_list, named(event.child_epcs).containers)
+                done = await self._aggregation(event)
+                return await self._then(done, partial(self._pack_counted, event, counts)) if counts else done
+            case TransformationEvent():
+                self._check_reported(event, named(event.input_epc_list))
+                return await self._transform_all(event, ilmd, others)
+            case TransactionEvent():
+                self._check_reported(event, named(event.epc_list or ()))
+                await self._partners.observe(named(event.epc_list or ()))
+            case AssociationEvent():
+                self._check_reported(event, named(event.child_epcs))
+                await self._partners.observe(named(event.child_epcs))
+        return []
+
+    async def _about_goods(
+        self, event: AggregationEvent | TransactionEvent, things: tuple[Uri, ...], quantities: tuple[Quantity, ...]
+    ) -> ObjectEvent:
+        """Turn an event about packed or ordered goods into an ObjectEvent about the same goods.
+
+        If the goods are in a closed container, the result names the container instead.
+        """
+        inside, outer = named(things), named([event.parent_id] if event.parent_id else []).containers
+        await self._partners.observe(inside)
+        if event.parent_id and outer and (not things or self._origin.has_inside(outer[0], *inside)):
+            things = (event.parent_id,)
+        shared = {field: getattr(event, field) for field in Event.__struct_fields__}
+        return ObjectEvent(action="OBSERVE", epc_list=things, quantity_list=quantities, **shared)
+
+    def _check_reported(self, event: AnyEvent, found: NamedGoods) -> None:
+        """Refuse an event that also reports a condition of its goods, unless the ledger already has this condition."""
+        said = condition_of(event)
+        if said.is_destroyed or not self._conditions.hold(said, *found):
+            words = ", ".join(sorted(said.words))
+            detail = f"that goods are {words} is said first by an ObjectEvent that names them"
+            raise TradeError("epcis.incomplete", detail, "disposition")
+
+    async def _object(self, event: ObjectEvent, fields: Json, ilmd: LotFields) -> list[Submission] | None:
+        found, said, step = named(event.epc_list or ()), condition_of(event), step_of(event)
+        if said.ended or said.is_recalled:
+            await self._partners.observe(found)
+            if step == "receiving":
+                await self._origin.wait_until_announced(*found)
+        self._conditions.check_ended(said, *found)
+        recalled = await self._recall(event, found, fields, step) if said.is_recalled else []
+        if event.action == "ADD":
+            made = await self._commission(found.packs, ilmd)
+            made = await self._then_aside(made, NamedGoods(found.packs, []), said.reason) if made else made
+            counts = self._new_counts(event.quantity_list, found.packs)
+            return await self._then(made, partial(self._make_counted, event, counts, ilmd)) if counts else made
+        is_changed = step != "void_shipping" and (is_ending(event, said) or step in GIVING or said.reason)
+        if is_changed:
+            self._refuse_lots(event.quantity_list, "epcList")
+        if event.quantity_list and step in RECEIVING:
+            await self._origin.wait_until_announced([], found.containers)
+        is_act = is_changed or step in SHIPPING | RECEIVING | {"void_shipping"}
+        counts = self._quantities.of(event.quantity_list if is_act else (), found.containers)
+        done: list[Submission] | None = []
+        if found.packs or found.containers:
+            done = await self._act(event, found, said, step, fields)
+        done = recalled + done if done else recalled or done
+        return await self._then(done, partial(self._act_on_counted, event, counts, fields)) if counts else done
+
+    async def _then(
+        self, done: list[Submission] | None, counted: Callable[[], Awaitable[list[Submission] | None]]
+    ) -> list[Submission] | None:
+        """Carry out the quantities of an event after its other goods. If they fail, only those are repeated safely."""
+        for each in done or ():
+            await self._trade.settlement.wait_for(each.transaction)
+        try:
+            more = await counted()
+        except UnprovenError as error:
+            raise UnprovenError(error.observed, [each.transaction for each in done or ()]) from None
+        return [*(done or ()), *(more or ())] or (None if None in (done, more) else [])
+
+    def _new_counts(self, quantities: Iterable[Quantity], packs: Iterable[Pack]) -> Counts:
+        """Return the new packs without serial numbers. Other quantities only count packs that have such numbers."""
+        numbered, state = {pack.gtin for pack in packs}, self._ledger.state
+        return Counts(
+            {
+                lot: count
+                for lot, count in counts_in(quantities).items()
+                if lot[0] not in numbered and (LOTS.get(state, lot_id(*lot)) is None or self._origin.is_counted(*lot))
+            }
+        )
+
+    async def _make_counted(self, event: AnyEvent, counts: Counts, ilmd: LotFields) -> list[Submission] | None:
+        if other := next((lot for _, lot in counts if ilmd.lot not in (None, lot)), None):
+            raise TradeError("epcis.incomplete", f"the quantity is of lot {other}, and the ilmd has another", "ilmd")
+        made, reason = await self._quantities.commission(event, counts, ilmd.expiry), condition_of(event).reason
+        return await self._counted_aside(made, counts, reason) if made and reason else made
+
+    async def _counted_aside(self, before: list[Submission], counts: Counts, reason: Reason) -> list[Submission]:
+        for done in before:
+            await self._trade.settlement.wait_for(done.transaction)
+        return before + await self._trade.counter.put_aside(self._quantities.choose(counts, "usable only"), reason)
+
+    async def _act_on_counted(self, event: ObjectEvent, counts: Counts, fields: Json) -> list[Submission] | None:
+        """Carry out an event about packs without serial numbers."""
+        said, step, quantities = condition_of(event), step_of(event), self._quantities
+        is_ended = step != "void_shipping" and is_ending(event, said)
+        if quantities.is_partners(event, counts):
+            raise UnprovenError("partner")
+        if step in GIVING:
+            return await self._dispense(NamedGoods(quantities.to_give(counts), []), said, fields)
+        if is_ended:
+            packs = quantities.choose(counts, "quarantined first")
+            return await self._end(NamedGoods(packs, []), is_destroyed=step == "destroying" or said.is_destroyed)
+        if step in SHIPPING:
+            packs = quantities.choose(counts, "quarantined first" if said.reason else "usable first")
+            return await self._send(event, NamedGoods(packs, []), said)
+        if step == "void_shipping":
+            return await quantities.answer(event, counts)
+        done: list[Submission] = []
+        if step in RECEIVING:
+            if "returned" in said.words and isinstance(patient := fields.get(OWN_NAMESPACE + "patient"), str):
+                given_to = self._trade.lot_stock.given_to
+                packs = [pack for lot, count in counts.items() for pack in given_to(*lot, parse_did(patient), count)]
+                return [await self._trade.counter.take_back(pack) for pack in packs]
+            done = await quantities.answer(event, counts)
+        return await self._counted_aside(done, counts, said.reason) if said.reason else done
+
+    async def _pack_counted(self, event: AggregationEvent, counts: Counts) -> list[Submission] | None:
+        """Put packs without serial numbers into a container, or take them out."""
+        outer = named([event.parent_id] if event.parent_id else []).containers
+        if not outer:
+            raise TradeError("epcis.incomplete", "the ledger follows containers by their SSCC", "parentID")
+        sscc, contents = outer[0], self._trade.contents
+        if event.action == "DELETE":
+            if self._origin.is_unpacked(event, sscc):
+                return None
+        elif self._origin.had_sender(sscc) and not self._quantities.of(event.child_quantity_list, outer):
+            return None  # It came with these packs in it.
+        if self._quantities.is_partners(event, counts) or self._origin.is_partners_packing(event, [], outer):
+            raise UnprovenError("partner")
+        if event.action == "ADD":
+            return await contents.put_in(self._quantities.choose(counts, "usable first"), [], sscc)
+        packs = self._quantities.choose(counts, "usable first", self._trade.stock.container(sscc).holding)
+        return await contents.take_out(packs, [], sscc)
+
+    async def _act(
+        self, event: ObjectEvent, found: NamedGoods, said: Condition, step: str | None, fields: Json
+    ) -> list[Submission] | None:
+        """Carry out an event about packs and containers."""
+        if step == "void_shipping":  # Its action DELETE ends the shipment, not the goods.
+            return await self._void(found)
+        is_ended = is_ending(event, said)
+        if step in SHIPPING and not is_ended:
+            return await self._ship(event, found, said)
+        if step in RECEIVING and not is_ended:
+            return await self._take_in(event, found, said)
+        if self._origin.is_elsewhere(event) and await self._partners.is_known(found, said, step, is_ended=is_ended):
+            return None
+        if step in GIVING:
+            return await self._dispense(found, said, fields)
+        if is_ended:
+            return await self._end(found, is_destroyed=step == "destroying" or said.is_destroyed)
+        return await (self._put_aside(found, said.reason) if said.reason else self._look(found, said))
+
+    async def _look(self, found: NamedGoods, said: Condition) -> list[Submission]:
+        """Check what an event says about goods without changing them."""
+        await self._partners.observe(found)
+        if said.is_sound and self._conditions.are_barred(*found):
+            raise UnprovenError("condition")
+        if said.is_given and not all(map(self._conditions.is_dispensed, found.packs)):
+            detail = "a pack is given to a patient by an event with the step dispensing"
+            raise TradeError("epcis.incomplete", detail, "bizStep")
+        self._conditions.check_out_of_use(said, found.packs)
+        return []
+
+    async def _take_in(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission] | None:
+        """Receive goods, or take back packs from a patient. Put damaged goods into quarantine at once."""
+        if self._origin.is_partners_receiving(event):
+            await self._partners.observe(found)
+            return None
+        if step_of(event) == "accepting" and self._origin.is_shipped(None, *found):
+            return None  # A carrier has accepted the goods from this member.
+        is_here, is_return = self._origin.is_here(*found), "returned" in said.words
+        may_be_partners = is_return or (is_here and self._origin.had_others(*found))
+        if may_be_partners and self._origin.is_before_arrival(event, *found):
+            return None
+        if is_return and any(map(self._conditions.is_dispensed, found.packs)):
+            _refuse_containers(found, "is taken back")
+            for pack in found.packs:  # Check all of them first, so that a refused event takes none back.
+                self._trade.counter.dispensed_by(pack)
+            return [await self._trade.counter.take_back(pack) for pack in found.packs]
+        received = [] if is_here else await self._receive(found)
+        self._origin.note_arrival(event, *found)
+        if said.reason is None:
+            return None if is_here else received
+        return await self._then_aside(received, found, said.reason)
+
+    async def _then_aside(self, before: list[Submission], found: NamedGoods, reason: Reason | None) -> list[Submission]:
+        """If there is a reason, put goods into quarantine once the earlier calls are on the ledger."""
+        if reason is None:
+            return before
+        for done in before:
+            await self._trade.settlement.wait_for(done.transaction)
+        return before + await self._put_aside(found, reason)
+
+    def _refuse_lots(self, quantities: Iterable[Quantity], field: str) -> None:
+        """Refuse a lot without the serial numbers of its packs, or without their number if they have none."""
+        for each in quantities:
+            for elements in lots_in([each]):
+                gtin, lot = elements["01"], elements["10"]
+                if self._origin.is_counted(gtin, lot):
+                    if count_of(each) is None:
+                        raise TradeError("epcis.incomplete", f"give the number of packs of lot {lot}", "quantity")
+                elif LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None:
+                    raise TradeError("epcis.incomplete", f"name the packs that are meant, in the {field}", field)
+
+    async def _put_aside(self, found: NamedGoods, reason: Reason) -> list[Submission]:
+        done = [each for sscc in found.containers for each in await self._trade.containers.put_aside(sscc, reason)]
+        packs = self._conditions.not_aside(found.packs)
+        return done + (await self._trade.counter.put_aside(packs, reason) if packs else [])
+
+    async def _end(self, found: NamedGoods, *, is_destroyed: bool) -> list[Submission] | None:
+        """Take packs out of use. For a container that was emptied before, nothing needs to be done.
+
+        Packs are ended when they are tested (``sampling``). A later event may then report that they were destroyed.
+        """
+        done, containers = list[Submission](), self._trade.containers
+        packs = [pack for pack in found.packs if not self._conditions.is_ended(pack)]
+        if found.packs and not packs and not found.containers:
+            return None
+        for sscc in found.containers:
+            if self._trade.book.labelled(sscc) and not containers.is_closed(sscc):
+                if is_destroyed:
+                    containers.require_empty(sscc)
+                continue
+            if not is_destroyed:
+                containers.closed(sscc)
+                detail = "its packs lie in it still: unpack it first, or say that it is destroyed (bizStep destroying)"
+                raise TradeError("product.in_container", f"container {sscc}: {detail}", "epcList")
+            done += await containers.destroy(sscc)
+        ending: Ending = "destroyed" if is_destroyed else "decommissioned"
+        return done + (await self._trade.counter.decommission(packs, ending) if packs else [])
+
+    async def _transform_all(
+        self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents
+    ) -> list[Submission] | None:
+        """Carry out a transformation, also for the packs without serial numbers that it uses and makes."""
+        used = self._quantities.of(event.input_quantity_list)
+        new = self._new_counts(event.output_quantity_list, named(event.output_epc_list).packs)
+        is_own = not self._quantities.is_partners(event, used)
+        inputs = self._quantities.to_give(used) if is_own else []
+        for pack in inputs:  # Check them first, so that a refused event makes nothing.
+            self._trade.counter.check_usable(pack)
+        if new and is_own and isinstance(ilmd.expiry, str):
+            until_s = last_second(ilmd.expiry) if step_of(event) == "repackaging" else 0
+            others.check_sources(until_s)
+            self._check_expiries([*named(event.input_epc_list).packs, *inputs], until_s)
+
+        async def counted() -> list[Submission] | None:
+            if not is_own:
+                raise UnprovenError("partner")
+            made = (await self._make_counted(event, new, ilmd) if new else None) or []
+            return made + await self._use_up(inputs, made)
+
+        done = await self._transform(event, ilmd, others, inputs)
+        return await self._then(done, counted) if used or new else done
+
+    def _check_expiries(self, packs: Iterable[Pack], expiry_s: int) -> None:
+        for pack in packs if expiry_s else ():
+            if (ends_s := self._conditions.lot_of(pack).expiry_s) < expiry_s:
+                detail = f"{pack} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
+                raise TradeError("product.wrong_expiry", f"{detail}: repackaged, it cannot expire later", "ilmd")
+
+    async def _transform(
+        self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents, counted: Sequence[Pack]
+    ) -> list[Submission] | None:
+        """Commission packs with serial numbers, and decommission such inputs. The ``counted`` ones are only checked."""
+        found, new = named(event.input_epc_list), named(event.output_epc_list).packs
+        is_repackaged = step_of(event) == "repackaging"
+
+        def check_used(expiry_s: int) -> None:
+            if new:
+                others.check_sources(expiry_s if is_repackaged else 0)
+            _refuse_containers(found, "is transformed")
+            for elements in lots_in(event.input_quantity_list):
+                if self._conditions.is_lot_recalled(elements["01"], elements["10"]):
+                    raise TradeError("product.recalled", f"lot {elements['10']} is recalled", "inputQuantityList")
+            for pack in found.packs:
+                self._trade.counter.check_usable(pack)
+            self._check_expiries([*found.packs, *counted], expiry_s if is_repackaged else 0)
+
+        if not new:
+            if found.packs and not found.containers:
+                await self._partners.observe(found)
+                if all(map(self._conditions.is_ended, found.packs)):
+                    return None
+            check_used(others.made_until_s())
+        here = [pack for pack in found.packs if self._origin.is_here([pack], [])]
+        try:
+            made = await self._commission(new, ilmd, check_used)
+        except UnprovenError as error:
+            if here:
+                check_used(0)
+            raise UnprovenError(error.observed, [each.transaction for each in await self._use_up(here)]) from None
+        return await self._use_up(here) or None if made is None else made + await self._use_up(found.packs, made)
+
+    async def _use_up(self, packs: list[Pack], made: Sequence[Submission] = ()) -> list[Submission]:
+        """Take packs out of use. If the ledger refuses the new packs that were ``made`` from them, they stay in use."""
+        for done in made:
+            await self._trade.settlement.wait_for(done.transaction)
+        return await self._trade.counter.decommission(packs, "decommissioned") if packs else []
+
+    def first_expiry_s(self, uris: Iterable[str]) -> int | None:
+        """Return the earliest expiry of these packs; None if this node knows none of them."""
+        packs = (pack for pack in named(uris).packs if self._origin.is_known([pack]))
+        return min((self._conditions.lot_of(pack).expiry_s for pack in packs), default=None)
+
+    async def _commission(
+        self, packs: list[Pack], ilmd: LotFields, check: Callable[[int], None] | None = None
+    ) -> list[Submission] | None:
+        """Commission packs, and first call ``check`` with their expiry. Return None if they are already on the ledger.
+
+        Raises:
+            UnprovenError: the event has no lot or no expiry. GS1 allows that, but the ledger does not.
+        """
+        if not packs:
+            return []
+        lot, expiry = ilmd
+        if lot is None or expiry is None:
+            await self._trade.verification.judge(packs[0], with_proof=False)  # Fetches the list of its maker.
+            if self._origin.is_known(packs):
+                return None
+            raise UnprovenError("lot")
+        if not isinstance(lot, str) or not isinstance(expiry, str):
+            detail = "cbvmda:lotNumber and cbvmda:itemExpirationDate are texts"
+            raise TradeError("epcis.incomplete", detail, "ilmd")
+        products: dict[str, list[Pack]] = defaultdict(list)
+        for pack in packs:
+            products[pack.gtin].append(pack)
+        desk, lot, expiry_s = self._trade.desk, gs1.lot(lot), last_second(expiry)
+        new = {
+            gtin: [pack.serial for pack in its_packs]
+            for gtin, its_packs in products.items()
+            if not await self._origin.is_made(its_packs, lot, expiry_s)
+        }
+        if not new:
+            return None
+        if not all(map(self._origin.is_maker, new)):
+            raise TradeError(
+                "product.not_maker", "the ledger does not have these packs, and another makes them", "epcList"
+            )
+        if check is not None:
+            check(expiry_s)
+        if len(new) > 1:  # Check all of them first, so that a refused event commissions none.
+            for gtin, serials in new.items():
+                await desk.check_commission(gtin, lot, expiry_s, serials)
+        return [await desk.commission(gtin, lot, expiry_s, serials) for gtin, serials in new.items()]
+
+    async def _dispense(self, found: NamedGoods, said: Condition, fields: Json) -> list[Submission]:
+        """Dispense packs to a patient or a ward. If they are ``partially_dispensed``, they stay here: only note it."""
+        _refuse_containers(found, "is dispensed")
+        patient, ward = (fields.get(OWN_NAMESPACE + name) for name in ("patient", "ward"))
+        is_part = "partially_dispensed" in said.words
+        if isinstance(ward, str) and ward and patient is None and not is_part:
+            return await self._trade.counter.issue(found.packs, ward)
+        if not isinstance(patient, str):
+            raise TradeError(
+                "epcis.incomplete",
+                f"name the patient by DID in {OWN_NAMESPACE}patient, or a ward in {OWN_NAMESPACE}ward",
+                "patient",
+            )
+        if is_part:
+            for pack in found.packs:
+                self._trade.counter.give_part(pack, parse_did(patient))
+            return []
+        for pack in found.packs:  # Check all of them first, so that a refused event dispenses none.
+            self._trade.counter.check_usable(pack)
+        return [await self._trade.counter.dispense(pack, parse_did(patient)) for pack in found.packs]
+
+    async def _recall(self, event: ObjectEvent, found: NamedGoods, fields: Json, step: str | None) -> list[Submission]:
+        """Start a recall, or check that goods which an event reports as recalled are recalled on the ledger."""
+        lots = [(elements["01"], elements["10"]) for elements in lots_in(event.quantity_list)]
+        if not lots and not found.packs and not found.containers:
+            raise TradeError("epcis.incomplete", "a recall names lots, packs or containers", "epcList")
+        levels: tuple[Level, ...] = (1, 2, 3)
+        wanted = fields.get(OWN_NAMESPACE + "recallLevel")
+        # In XML, the level is a text.
+        level = 1 if wanted is None else next((each for each in levels if wanted in (each, str(each))), None)
+        if level is None:
+            raise TradeError("epcis.incomplete", "the level of a recall is 1, 2 or 3", "recallLevel")
+        # An event without a level does not change a lot that is already recalled. Only a named level can do that.
+        least: Level = 3 if wanted is None else level
+        lots = [each for each in lots if not self._conditions.is_lot_recalled(*each, least)]
+        if not lots and self._conditions.are_recalled(*found):
+            return []
+        if step not in RECALLING_STEPS:
+            detail = "the ledger does not have this recall. An event with the step holding, or without one, starts it"
+            raise TradeError("product.not_recalled", detail, "disposition")
+        recall, done = self._trade.counter.recall, list[Submission]()
+        for gtin, lot in lots:
+            done += await recall(gtin, lot, [], level)
+        for sscc in found.containers:
+            done += await self._trade.containers.recall(sscc, level)
+        by_lot: dict[tuple[str, str], list[Pack]] = defaultdict(list)
+        for pack in found.packs:
+            if not self._conditions.are_recalled([pack], []):
+                shown = await self._trade.verification.judge(pack, with_proof=False)
+                by_lot[pack.gtin, str(shown.lot)].append(pack)
+        for (gtin, lot), packs in by_lot.items():
+            done += await recall(gtin, lot, packs, level)
+        return done
+
+    async def _ship(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission] | None:
+        if self._origin.is_partners_shipping(event, *found):
+            await self._partners.observe(found)
+            if not all(map(self._trade.book.labelled, found.containers)):
+                raise UnprovenError("partner")
+            return None
+        wanted: Sequence[str | None] = self._receivers(event) or (None,)
+        if any(self._origin.is_shipped(receiver, *found) for receiver in wanted):
+            if await trio.to_thread.run_sync(self._missing, found) != found:
+                detail = "some of these goods were shipped before, and others are still here: name only the others"
+                raise TradeError("product.not_holder", detail, "epcList")
+            return None
+        return await self._send(event, found, said)
+
+    def _receivers(self, event: ObjectEvent) -> list[str]:
+        members = (self._origin.member_of(end.destination) for end in event.destination_list)
+        return list(dict.fromkeys(filter(None, members)))
+
+    async def _send(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission]:
+        if not (receivers := self._receivers(event)):
+            detail = "no destination is a member's: its GLN begins with the member's company prefix"
+            raise TradeError("epcis.incomplete", detail, "destinationList")
+        documents = tuple(each.biz_transaction[:128] for each in event.biz_transaction_list)[:DOCUMENTS_MAX]
+        agreed = Agreement(documents, "", self._ledger.head.header.time_ms // 1000 + ACCEPTANCE_S)
+        aside = await self._put_aside(found, said.reason) if said.reason else []
+        for done in aside:
+            await self._trade.settlement.wait_for(done.transaction)
+        try:
+            return [*aside, await self._ship_to(found, receivers, agreed)]
+        except TradeError as error:
+            if not aside:
+                raise
+            # The goods are unusable wherever they go, so their quarantine stays.
+            detail = f"the goods are in quarantine now, but were not shipped: {error}"
+            raise TradeError(error.code, detail, error.field) from None
+
+    async def _ship_to(self, found: NamedGoods, receivers: Sequence[str], agreed: Agreement) -> Submission:
+        """Ship goods to the first of these members that may have them. A return may name a wholesaler and the maker."""
+        for receiver in receivers[:-1]:
+            try:
+                return await self._trade.desk.ship(found.packs, found.containers, receiver, agreed)
+            except TradeError as error:
+                if error.code != "product.only_back":
+                    raise
+        return await self._trade.desk.ship(found.packs, found.containers, receivers[-1], agreed)
+
+    async def _receive(self, found: NamedGoods) -> list[Submission]:
+        """Receive those of these goods that are not here yet.
+
+        First wait, because the sender's node may still be announcing their shipments.
+        """
+        await self._partners.observe(found)
+        found = await trio.to_thread.run_sync(self._missing, found)
+        await self._origin.wait_until_announced(*found)
+        shipments, done = self._trade.answers.shipments(*found), list[Submission]()
+        for shipment, things in shipments.items():
+            done += await self._trade.answers.receive(shipment, things)
+        return done
+
+    def _missing(self, found: NamedGoods) -> NamedGoods:
+        """Return those of these goods that this member does not hold."""
+        return NamedGoods(
+            [pack for pack in found.packs if not self._origin.is_here([pack], [])],
+            [sscc for sscc in found.containers if not self._origin.is_here([], [sscc])],
+        )
+
+    async def _void(self, found: NamedGoods) -> list[Submission] | None:
+        """Take back goods that were reported as shipped, but never left."""
+        await self._partners.observe(found)
+        found = await trio.to_thread.run_sync(self._missing, found)
+        if not found.packs and not found.containers:
+            return None
+        shipments, done = self._trade.answers.shipments(*found), list[Submission]()
+        for shipment, things in shipments.items():
+            done += await self._trade.answers.cancel(shipment, things)
+        return done
+
+    async def _aggregation(self, event: AggregationEvent) -> list[Submission] | None:
+        inside = named(event.child_epcs)
+        outer = named([event.parent_id] if event.parent_id else []).containers
+        if event.action == "ADD" and not inside.packs and not inside.containers:
+            return []
+        if not outer:
+            raise TradeError("epcis.incomplete", "the ledger follows containers by their SSCC", "parentID")
+        if event.action == "DELETE":
+            return await self._take_out(event, outer[0], inside)
+        if self._origin.is_packed(event, outer[0], *inside):
+            await self._partners.observe(inside)
+            return None
+        if self._origin.is_partners_packing(event, *inside):
+            await self._partners.observe(inside)
+            raise UnprovenError("partner")
+        return await self._trade.contents.put_in(inside.packs, inside.containers, outer[0])
+
+    async def _take_out(self, event: AggregationEvent, sscc: str, inside: NamedGoods) -> list[Submission] | None:
+        """Take the named goods out of a container. If the event names none, open the container."""
+        self._refuse_lots(event.child_quantity_list, "childEPCs")
+        if self._origin.is_unpacked(event, sscc) or self._origin.is_taken_out(sscc, *inside):
+            return None
+        if self._origin.is_partners_packing(event, inside.packs, [sscc, *inside.containers]):
+            raise UnprovenError("partner")
+        if not inside.packs and not inside.containers:
+            if event.child_epcs or event.child_quantity_list:
+                return []  # The ledger does not follow the things that were taken out.
+            return [await self._trade.desk.unpack(sscc)]
+        return await self._trade.contents.take_out(inside.packs, inside.containers, sscc)
+
+
+def _refuse_containers(found: NamedGoods, what: str) -> None:
+    if found.containers:
+        detail = f"a container is not what {what}: unpack it, and name its packs"
+        raise TradeError("product.in_container", detail, "epcList")
+
+
+# --- Several events that answer one shipment --------------------------------------------------------------------------
+
+
+TOGETHER_MAX = 32
+
+
+class SharedAnswers:
+    """Receives or cancels a shipment with one call, even if several events of a document each name a part of it.
+
+    Many systems write an event for each pack that arrives. Under protocol version 0, the rest of a shipment goes back
+    to its sender as soon as a part is received, so all parts must be received together.
+    """
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+        """Submit calls through ``trade``."""
+        self._trade = trade
+        self._origin = Origin(trade, ledger)
+
+    async def give(self, events: Mapping[int, AnyEvent]) -> dict[int, list[Submission]]:
+        """Receive or cancel each shipment that at least two of these events name.
+
+        Returns the submitted calls by the place of each event. The caller handles all other events one by one.
+        """
+        if len(events) < 2:
+            return {}
+        parts: dict[tuple[bytes, bool], dict[int, NamedGoods]] = defaultdict(dict)
+        goods: dict[int, NamedGoods] = {}
+        for place, event in events.items():
+            with suppress(Gs1Error):  # The same error comes again when the event itself is handled.
+                if self._is_own(event):
+                    goods[place] = _answered_goods(event)
+        await self._learn([found for place, found in goods.items() if step_of(events[place]) in RECEIVING])
+        for place, found in goods.items():
+            is_arriving = step_of(events[place]) in RECEIVING
+            if not self._origin.is_here(*found) and self._origin.is_shipped(None, *found) != is_arriving:
+                for shipment in self._origin.shipments_of(*found):
+                    parts[shipment, is_arriving][place] = found
+        done: dict[int, list[Submission]] = defaultdict(list)
+        limit = trio.CapacityLimiter(TOGETHER_MAX)
+
+        async def answer(shipment: bytes, goods: Mapping[int, NamedGoods], *, is_arriving: bool) -> None:
+            async with limit:
+                calls = await self._answer(shipment, list(goods.values()), is_arriving=is_arriving)
+            for place in goods if calls else ():
+                done[place] += calls
+
+        async with trio.open_nursery() as nursery:
+            for (shipment, is_arriving), some in parts.items():
+                if len(some) > 1:
+                    nursery.start_soon(partial(answer, shipment, some, is_arriving=is_arriving))
+        return done
+
+    def _is_own(self, event: AnyEvent) -> bool:
+        """Tell whether an event reports this member's own act. An event that deletes goods receives nothing."""
+        if step_of(event) not in RECEIVING:
+            return True
+        return getattr(event, "action", None) != "DELETE" and not self._origin.is_partners_receiving(event)
+
+    async def _learn(self, goods: Sequence[NamedGoods]) -> None:
+        """Fetch partners' lists of serial numbers, and give their nodes some time to announce shipments."""
+        for pack in {pack.gtin: pack for found in goods for pack in found.packs}.values():
+            with suppress(TradeError, Gs1Error):  # The same error comes again when the event itself is handled.
+                await self._trade.verification.judge(pack, with_proof=False)
+        with trio.move_on_after(TOLD_TRIES * TOLD_PAUSE_S):
+            for found in goods:
+                members = [sscc for sscc in found.containers if self._origin.member_of(digital_link({"00": sscc}))]
+                if self._origin.is_known(found.packs):
+                    await self._origin.wait_until_announced(found.packs, members)
+
+    def _is_in_shipment(self, found: NamedGoods) -> bool:
+        try:
+            return bool(self._trade.answers.shipments(*found))
+        except (TradeError, Gs1Error):
+            return False
+
+    async def _answer(self, shipment: bytes, goods: Sequence[NamedGoods], *, is_arriving: bool) -> list[Submission]:
+        """Submit the calls for a shipment. If that fails, return none, so that each event is handled by itself."""
+        answers = self._trade.answers
+        if not self._is_in_shipment(_joined(goods)):
+            goods = list(filter(self._is_in_shipment, goods))
+        try:
+            things = answers.shipments(*_joined(goods))[shipment]
+            calls = await (answers.receive if is_arriving else answers.cancel)(shipment, things)
+            for call in calls:
+                await self._trade.settlement.wait_for(call.transaction)
+        except (TradeError, Gs1Error, KeyError) as error:
+            log.info("several events of a document cannot be carried out together: %s", error)
+            return []
+        return calls
+
+
+def _joined(goods: Sequence[NamedGoods]) -> NamedGoods:
+    return NamedGoods(
+        [pack for each in goods for pack in each.packs], [sscc for each in goods for sscc in each.containers]
+    )
+
+
+def _answered_goods(event: AnyEvent) -> NamedGoods:
+    """Return the goods that an event names; for a packing event, return only the container."""
+    if isinstance(event, AggregationEvent):
+        return named([event.parent_id] if event.parent_id else event.child_epcs)
+    return named(event.epc_list or ()) if isinstance(event, ObjectEvent | TransactionEvent) else NamedGoods([], [])
+
+
+# --- The events of one transformation ---------------------------------------------------------------------------------
+# Some events name the inputs, others the outputs. They share a ``transformationID``, and may be in separate documents.
+# If an input cannot be used, no packs may be made.
+
+
+_BARRING = frozenset(
+    f"product.{word}" for word in ("recalled", "quarantined", "expired", "wrong_expiry", "already_dispensed")
+)
+"""Refusals that make the inputs unusable for good. After other refusals, such as for a misprint, a corrected event may
+follow."""
+
+
+class _Part(NamedTuple):
+    """The part of a transformation that an event describes. ``name`` is None if no other event can belong to it."""
+
+    name: str | None
+    uses: bool
+    makes: bool
+
+
+class _Earlier(NamedTuple):
+    """What earlier documents say about a transformation. ``unused`` and ``ends_s`` are by the hashes of the events."""
+
+    unused: dict[str, str]
+    ends_s: dict[str, int]
+    made: list[str]
+    made_until_s: int
+
+
+class Transformations:
+    """Remembers whether the inputs of transformations could be used, in this document and in earlier ones."""
+
+    def __init__(self, first_expiry_s: Callable[[Iterable[str]], int | None], store: EventStore) -> None:
+        """Start a document; ``first_expiry_s`` returns the earliest expiry of some packs."""
+        self._first_expiry_s = first_expiry_s
+        self._store = store
+        self._ends_s: dict[str, int] = {}
+        self._unused: dict[str, dict[int, str]] = defaultdict(dict)
+        self._earlier: dict[str, _Earlier] = {}
+
+    def note(self, place: int, event: Json, result: Json) -> None:
+        """Note the result of an event. Without a ``status``, the event will be tried again."""
+        part = _part(event)
+        if part.name is None or not part.uses:
+            return
+        self._unused[part.name].pop(place, None)
+        status = result.get("status")
+        if status == "refused":
+            self._unused[part.name][place] = result["code"]
+        elif status and (ends_s := self._first_expiry_s(event.get("inputEPCList", ()))) is not None:
+            self._ends_s[part.name] = min(ends_s, self._ends_s.get(part.name, ends_s))
+            if not result["transactions"]:  # The packs were ended before, or by another member.
+                self._unused[part.name][place] = "product.not_holder"
+
+    def made_from_unusable(self, event: Json, result: Json) -> list[str]:
+        """Store, for later documents, whether the inputs that an event names could be used.
+
+        If not, return the packs that earlier documents have already made in the same transformation.
+        """
+        part = _part(event)
+        if part.name is None or not part.uses or "hash" not in result:
+            return []
+        earlier, event_id, code = self._earlier_of(part.name), result["hash"], result.get("code")
+        if code in _BARRING:
+            self._keep(part.name, event_id, code)
+            return earlier.made
+        if earlier.unused.pop(event_id, None):
+            self._keep(part.name, event_id, None)
+        return []
+
+    def _keep(self, transformation: str, event_id: str, code: str | None) -> None:
+        try:
+            self._store.note_unusable(transformation, event_id, code)
+        except StoreFullError as error:
+            log.error("later documents do not know that an event of %s was refused: %s", transformation, error)
+
+    def made_until_s(self, event: Json) -> int:
+        """Return the latest expiry of packs that this transformation made in earlier documents; 0 if there are none."""
+        name = _part(event).name
+        return self._earlier_of(name).made_until_s if name else 0
+
+    def _earlier_of(self, name: str) -> _Earlier:
+        if name not in self._earlier:
+            found = self._earlier[name] = _Earlier(self._store.unusable(name), {}, [], 0)
+            until_s = 0
+            for report in self._store.reports_of(name):
+                # Canonical URIs leave out the lot and the expiry that a label may contain.
+                sides = (report.content.get(side, ()) for side in ("inputEPCList", "outputEPCList"))
+                used, made = (list(map(canonical_uri, uris)) for uris in sides)
+                if (ends_s := self._first_expiry_s(used)) is not None:
+                    found.ends_s[report.id] = ends_s
+                    if not report.transactions:
+                        found.unused[report.id] = "product.not_holder"
+                found.made.extend(made)
+                until_s = max(until_s, self._first_expiry_s(made) or 0)
+            self._earlier[name] = found._replace(made_until_s=until_s)
+        return self._earlier[name]
+
+    def check_used(self, place: int, event_id: str, event: Json, expiry_s: int) -> None:
+        """Before an event makes packs, check that all inputs in other events of the transformation could be used.
+
+        Raises:
+            TradeError: an input could not be used here, or expires before ``expiry_s``.
+        """
+        name = _part(event).name
+        if name is None:
+            return
+        earlier = self._earlier_of(name)
+        codes = [code for other, code in self._unused.get(name, {}).items() if other != place]
+        codes += [code for other, code in earlier.unused.items() if other != event_id]
+        if codes:
+            detail = "another event tells what these packs were made from, and that cannot be used here"
+            raise TradeError(codes[0], detail, "transformationID")
+        ends_s = (*earlier.ends_s.values(), self._ends_s.get(name, expiry_s))
+        if min(ends_s) < expiry_s:
+            detail = "a pack that these were made from expires earlier: repackaged, it cannot expire later"
+            raise TradeError("product.wrong_expiry", detail, "ilmd")
+
+
+def used_first(events: Sequence[Json]) -> list[int]:
+    """Return the places of events in order, but with the inputs of a transformation before its outputs."""
+    made: dict[str, int] = {}
+    order: list[tuple[int, bool, int]] = []
+    for place, part in enumerate(map(_part, events)):
+        if part.name is not None and part.makes:
+            made.setdefault(part.name, place)
+        first = None if part.name is None or part.makes else made.get(part.name)
+        order.append((place if first is None else first, first is None, place))
+    return [place for *_, place in sorted(order)]
+
+
+def _part(event: Json) -> _Part:
+    name = event.get("transformationID")
+    uses, makes = (any(event.get(side + kind) for kind in ("EPCList", "QuantityList")) for side in ("input", "output"))
+    return _Part(canonical_uri(name) if name else None, uses, makes)
+
+
+# --- Recalls of packs that were used in a transformation --------------------------------------------------------------
+
+
+PACKS_TOGETHER_MAX = 1000
+"""Packs that are looked up without a pause. Between these groups the node can vote."""
+AGAIN_S = 10.0
+REFUSALS_MAX = 5
+"""How often the answer to one recall may be refused because of the goods. Other failures are retried without limit."""
+
+
+class RemadePacks:
+    """Makes a recall reach the packs that this member made from recalled ones, directly or in several steps.
+
+    From protocol version 3 on, the ledger knows which lots were made from which. Only the maker's own events know it of
+    single packs.
+    """
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger, store: EventStore) -> None:
+        """Read events from ``store``, and submit calls through ``trade``."""
+        self._trade = trade
+        self._ledger = ledger
+        self._store = store
+        self._conditions = Conditions(trade, ledger)
+        self._origin = Origin(trade, ledger)
+
+    async def on_recall(self, event: LotRecalled) -> None:
+        """Put packs into quarantine that were made from recalled ones. This member then decides about them.
+
+        Packs that patients already have are recalled instead, because only a recall makes pharmacies look for them.
+        Return when the ledger has the quarantines. It refuses a whole call if one pack has changed meanwhile, and a
+        call expires while there is no quorum. Then try again with the packs that are left.
+        """
+        refusals = 0
+        while refusals < REFUSALS_MAX:
+            made, errors = await self._made_from(event), list[TradeError]()
+            for stop in (self._put_aside_after, self._recall_dispensed):
+                try:
+                    await stop(event, made)
+                except TradeError as error:
+                    errors.append(error)
+            if not errors:
+                return
+            log.error("packs made from the recalled lot %s of %s may be in use: %s", event.lot, event.gtin, errors[0])
+            refusals += all(error.code.startswith("product.") for error in errors)
+            await trio.sleep(AGAIN_S)
+
+    async def _put_aside_after(self, event: LotRecalled, uris: Iterable[str]) -> None:
+        if put_aside := await self.put_aside(uris):
+            log.warning(
+                "%d packs made from the recalled lot %s of %s are in quarantine: recall them too, or clear them",
+                put_aside,
+                event.lot,
+                event.gtin,
+            )
+
+    async def put_aside(self, uris: Iterable[str]) -> int:
+        """Put packs, and all packs of lots, into quarantine if this member made them and they are in use.
+
+        Raises:
+            TradeError: a call is refused, or is in no block in time.
+        """
+        made, put_aside, calls = list(dict.fromkeys(self._packs_of(uris))), 0, list[Submission]()
+        for first in range(0, len(made), PACKS_TOGETHER_MAX):
+            packs = [pack for pack in made[first : first + PACKS_TOGETHER_MAX] if await self._is_in_use(pack)]
+            if packs:
+                calls += await self._trade.counter.put_aside(packs, "suspect")
+                put_aside += len(packs)
+        for done in calls:
+            await self._trade.settlement.wait_for(done.transaction)
+        return put_aside
+
+    async def _recall_dispensed(self, event: LotRecalled, uris: Iterable[str]) -> None:
+        lots: dict[Lot, list[Pack]] = defaultdict(list)
+        for pack in await trio.to_thread.run_sync(self._dispensed, uris):
+            lots[pack.gtin, self._conditions.lot_of(pack).lot].append(pack)
+        for (gtin, lot), packs in lots.items():
+            await self._trade.counter.recall(gtin, lot, packs, cast(Level, event.level))
+            log.warning(
+                "%d dispensed packs of lot %s of %s came from recalled ones, and are recalled", len(packs), lot, gtin
+            )
+
+    def _dispensed(self, uris: Iterable[str]) -> list[Pack]:
+        """Return those packs of this member that were dispensed, and are not recalled yet."""
+        return [
+            pack
+            for pack in dict.fromkeys(self._packs_of(uris))
+            if self._origin.is_maker(pack.gtin)
+            and self._origin.is_known([pack])
+            and self._conditions.is_dispensed(pack)
+            and not self._conditions.are_recalled([pack], [])
+        ]
+
+    async def connect_lots(self, event: TransformationEvent) -> None:
+        """Tell the ledger which lots this member's transformation has made from which, if its protocol supports that.
+
+        If the ledger refuses, the event still counts, and ``on_recall`` still stops the packs.
+        """
+        if not self._trade.lots.is_supported:
+            return
+        used = await trio.to_thread.run_sync(self._lots_of, event.input_epc_list)
+        used += [(each["01"], each["10"]) for each in lots_in(event.input_quantity_list)]
+        made = await trio.to_thread.run_sync(self._lots_of, event.output_epc_list)
+        made += [lot for lot in counts_in(event.output_quantity_list) if LOTS.get(self._ledger.state, lot_id(*lot))]
+        for lot in dict.fromkeys(made):
+            if self._origin.is_maker(lot[0]):
+                try:
+                    for done in await self._trade.lots.derive(lot, self._trade.lots.new_sources(lot, used)):
+                        await self._trade.settlement.wait_for(done.transaction)
+                except TradeError as error:
+                    log.error("the ledger does not know what lot %s of %s was made from: %s", lot[1], lot[0], error)
+
+    def _lots_of(self, uris: Iterable[str]) -> list[Lot]:
+        packs = (pack for pack in named(uris).packs if self._origin.is_known([pack]))
+        return sorted({(pack.gtin, self._conditions.lot_of(pack).lot) for pack in packs})
+
+    async def _made_from(self, event: LotRecalled) -> Sequence[str]:
+        """Return the URIs of packs and lots that were made from recalled ones, directly or in several steps."""
+        recalled = _lot_uri(event.gtin, event.lot) if event.series is None else None
+        made: dict[str, None] = {}
+        for used, new in await self._transformations(event.gtin):
+            if recalled in used or any(self._is_recalled(pack, event.lot) for pack in named(used).packs):
+                made |= dict.fromkeys(new)
+        latest = list(made)
+        while latest:
+            sources = set(latest)
+            if recalled:  # Later events may name only the lot of the packs that were made, not their serial numbers.
+                sources |= {uri for uri in map(self._lot_around, latest) if uri}
+            products = {(identifiers(uri) or {}).get("01") for uri in latest} - {None}
+            latest = []
+            for gtin in products:
+                for used, new in await self._transformations(str(gtin)):
+                    if any(uri in sources or self._lot_around(uri) in made for uri in used):
+                        latest += [uri for uri in new if uri not in made]
+                        made |= dict.fromkeys(new)
+        return list(made)
+
+    async def _transformations(self, gtin: str) -> list[tuple[list[str], list[str]]]:
+        return await trio.to_thread.run_sync(self._store.transformations, gtin)
+
+    def _lot_around(self, uri: str) -> str | None:
+        """Return the URI of a pack's lot; None if the URI is not that of a pack on the ledger."""
+        for pack in named([uri]).packs:
+            try:
+                return _lot_uri(pack.gtin, self._conditions.lot_of(pack).lot)
+            except TradeError:
+                return None
+        return None
+
+    def _packs_of(self, uris: Iterable[str]) -> Iterator[Pack]:
+        """Yield the named packs, and all packs of the named lots."""
+        for uri in uris:
+            elements = identifiers(uri) or {}
+            if "01" in elements and "10" in elements and "21" not in elements:
+                lot = lot_id(elements["01"], elements["10"])
+                for series in self._trade.serials.series():
+                    entry = SERIES.get(self._ledger.state, series)
+                    if entry is not None and entry.lot == lot:
+                        yield from (Pack(elements["01"], serial) for serial in self._trade.serials.serials_of(series))
+            yield from named([uri]).packs
+
+    def _is_recalled(self, pack: Pack, lot: str) -> bool:
+        """Tell whether a pack of this lot is recalled now. An earlier recall may have been cleared since."""
+        try:
+            return self._conditions.are_recalled([pack._replace(lot=lot)], [])
+        except TradeError:
+            return False  # The ledger does not have it in this lot.
+
+    async def _is_in_use(self, pack: Pack) -> bool:
+        if not self._origin.is_maker(pack.gtin):
+            return False
+        shown = await self._trade.verification.judge(pack, with_proof=False)
+        return shown.verdict == "genuine"
+
+
+def _lot_uri(gtin: str, lot: str) -> str:
+    return canonical_uri(digital_link({"01": gtin, "10": lot}))

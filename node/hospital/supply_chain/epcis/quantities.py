@@ -1,0 +1,186 @@
+"""Carries out what events say about goods without serial numbers, which they name by lot (LGTIN) and quantity.
+
+Such packs are all alike, so the ledger cannot show that an event was already carried out. Only the event's hash can.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+import trio
+
+from caretrace.protocol.product import SERIES_UNITS_MAX, lot_id
+from caretrace.protocol.product_state import HOLDINGS, LOTS, HoldingEntry, unit_count
+from node.hospital.supply_chain.epcis.comparison import (
+    RECEIVING,
+    SHIPPING,
+    TOLD_PAUSE_S,
+    TOLD_TRIES,
+    Origin,
+    UnprovenError,
+    count_of,
+    last_second,
+    step_of,
+)
+from node.hospital.supply_chain.epcis.model import AnyEvent, Quantity, identifiers, milliseconds
+from node.hospital.supply_chain.lot_stock import Preference
+from node.hospital.supply_chain.operations import Lot
+from node.hospital.supply_chain.sending import Submission
+from node.hospital.supply_chain.serials import placeholders
+from node.hospital.supply_chain.stock import Pack, TradeError
+from node.hospital.supply_chain.wiring import SupplyChain
+from node.ledger.contracts.entries import acts_for
+from storage.ledger import Ledger
+
+Counts = Counter[Lot]
+"""Numbers of packs, by lot."""
+
+
+def counts_in(quantities: Iterable[Quantity]) -> Counts:
+    """Return the numbers of packs in a list of quantities. Weights, volumes and classes without a lot are left out."""
+    counts = Counts()
+    for each in quantities:
+        elements = identifiers(each.epc_class) or {}
+        if "01" in elements and "10" in elements and (count := count_of(each)):
+            counts[elements["01"], elements["10"]] += count
+    return counts
+
+
+class Quantities:
+    """Tells whose act an event about quantities is, and chooses the packs for it."""
+
+    def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
+        """Submit calls through ``trade``."""
+        self._trade = trade
+        self._ledger = ledger
+        self._origin = Origin(trade, ledger)
+
+    def of(self, quantities: Iterable[Quantity], containers: Sequence[str] = ()) -> Counts:
+        """Return the packs of lots that have no serial numbers, without those that are in these closed containers."""
+        counts = Counts({lot: count for lot, count in counts_in(quantities).items() if self._origin.is_counted(*lot)})
+        for sscc in filter(self._trade.containers.is_closed, containers if counts else ()):
+            for _, entry in self._trade.containers.closed(sscc):
+                counts -= self._directly_in(entry)
+        return counts
+
+    def _directly_in(self, entry: HoldingEntry) -> Counts:
+        counts = Counts()
+        for stock in entry.stock:
+            _, lot = self._trade.stock.series_and_lot(stock.series)
+            counts[lot.gtin, lot.lot] += unit_count(stock.runs)
+        return counts
+
+    def choose(self, counts: Counts, preference: Preference, inside: bytes | None = None) -> list[Pack]:
+        """Return packs of these lots; see ``LotStock.choose``."""
+        choose = self._trade.lot_stock.choose
+        return [pack for lot, count in counts.items() for pack in choose(*lot, count, preference, inside)]
+
+    def to_give(self, counts: Counts) -> list[Pack]:
+        """Return packs of these lots; see ``LotStock.to_give``."""
+        return [pack for lot, count in counts.items() for pack in self._trade.lot_stock.to_give(*lot, count)]
+
+    def is_partners(self, event: AnyEvent, counts: Counts) -> bool:
+        """Tell whether an event is another member's: by its parties, its place, or a time before the lots came here."""
+        step = step_of(event)
+        if step in RECEIVING:
+            return self._origin.is_partners_receiving(event)
+        is_move = step in SHIPPING or step == "void_shipping"
+        if is_move and self._origin.is_partners_shipping(event, [], []):
+            return True
+        if is_move and any(self._origin.member_of(each.source) for each in event.source_list):
+            return False
+        if self._origin.is_elsewhere(event):
+            return True
+        arrivals = [self._first_arrival_ms(lot, is_shipment_enough=is_move) for lot in counts]
+        return any(each is not None and milliseconds(event.event_time) < each for each in arrivals)
+
+    def _first_arrival_ms(self, lot: Lot, *, is_shipment_enough: bool) -> int | None:
+        """Return when packs of a lot first came here; None if this member made them, or the time is unknown."""
+        book, state, times = self._trade.book, self._ledger.state, list[int]()
+        if acts_for(self._trade.member, self._trade.lot_stock.entry(*lot).member, state):
+            return None
+        holdings = (holding for series in self._trade.lot_stock.series(*lot) for holding in book.holdings_with(series))
+        for shipment in {shipment for holding in holdings for shipment in book.lineage_of(holding)}:
+            terms = book.terms_of(shipment)
+            if terms is not None and acts_for(self._trade.member, terms.parties.receiver, state):
+                arrived_ms = book.arrived_ms(shipment)
+                if arrived_ms is None and not is_shipment_enough:
+                    return None
+                times.append(terms.parties.time_s * 1000 if arrived_ms is None else arrived_ms)
+        return min(times, default=None)
+
+    async def commission(self, event: AnyEvent, counts: Counts, expiry: object) -> list[Submission] | None:
+        """Commission packs of these lots. Return None if they are another member's, and on the ledger.
+
+        Raises:
+            TradeError: the ledger would refuse one of the lots. Then none is commissioned.
+            UnprovenError: another member has to commission them, or the event has no expiry.
+        """
+        new: list[tuple[str, str, int, list[str]]] = []
+        for (gtin, lot), count in counts.items():
+            entry = LOTS.get(self._ledger.state, lot_id(gtin, lot))
+            if not self._origin.is_maker(gtin) or self._origin.is_elsewhere(event):
+                if entry is None:
+                    raise UnprovenError("partner")
+                continue
+            if count > SERIES_UNITS_MAX:
+                detail = f"one event makes at most {SERIES_UNITS_MAX} packs of a lot"
+                raise TradeError("product.too_large", detail, "quantityList")
+            expiry_s = last_second(expiry) if isinstance(expiry, str) else entry and entry.expiry_s
+            if not expiry_s:
+                raise UnprovenError("lot")
+            new.append((gtin, lot, expiry_s, placeholders(count)))
+        for each in new if len(new) > 1 else ():
+            await self._trade.desk.check_commission(*each)
+        return [await self._trade.desk.commission(*each) for each in new] or None
+
+    async def answer(self, event: AnyEvent, counts: Counts) -> list[Submission]:
+        """Receive packs, or cancel their shipment.
+
+        Raises:
+            TradeError: too few loose packs are on their way. Then nothing changes.
+        """
+        is_arriving = step_of(event) in RECEIVING
+        shares, missing = self._shares(event, counts, is_arriving=is_arriving)
+        with trio.move_on_after(TOLD_TRIES * TOLD_PAUSE_S):
+            while missing and is_arriving:  # The sender's node may still be announcing its shipment.
+                await trio.sleep(TOLD_PAUSE_S)
+                shares, missing = self._shares(event, counts, is_arriving=is_arriving)
+        for (_, lot), count in missing.items():
+            detail = f"{count} of these packs of lot {lot} are not on their way"
+            detail += ": their shipment may be answered already, or they are in a container, which needs its SSCC"
+            raise TradeError("product.not_receiver" if is_arriving else "product.not_holder", detail, "quantityList")
+        answers, done = self._trade.answers, list[Submission]()
+        for shipment, share in shares.items():
+            things = answers.inside(shipment, self.choose(share, "usable first", shipment), [])
+            done += await (answers.receive if is_arriving else answers.cancel)(shipment, things)
+            if is_arriving:
+                self._trade.book.note_arrival(shipment, milliseconds(event.event_time))
+        return done
+
+    def _shares(self, event: AnyEvent, counts: Counts, *, is_arriving: bool) -> tuple[dict[bytes, Counts], Counts]:
+        """Divide packs among the shipments that an event can mean, the oldest first. Also return what is left over.
+
+        If the event's documents are those of some shipments, it means only these.
+        """
+        book, state = self._trade.book, self._ledger.state
+        documents = {each.biz_transaction[:128] for each in event.biz_transaction_list}
+        ends = (
+            [each.source for each in event.source_list]
+            if is_arriving
+            else [each.destination for each in event.destination_list]
+        )
+        partners = set(filter(None, map(self._origin.member_of, ends)))
+        fitting: dict[bytes, bool] = {}
+        for shipment in book.shipments():
+            terms = book.terms_of(shipment)
+            assert terms is not None, "the book lists the shipments whose terms it has"
+            sender, receiver = self._origin.parties(terms)
+            own, other = (receiver, sender) if is_arriving else (sender, receiver)
+            if own == self._trade.member and (not partners or other in partners) and HOLDINGS.get(state, shipment):
+                fitting[shipment] = not documents.isdisjoint(terms.parties.documents)
+        is_named = any(fitting.values())
+        shares, missing = dict[bytes, Counts](), counts.copy()
+        for shipment, entry in self._trade.arrivals.on_their_way(leaving=not is_arriving):
+            if fitting.get(shipment) == is_named and (share := missing & self._directly_in(entry)):
+                shares[shipment], missing = share, missing - share
+        return shares, missing

@@ -1,0 +1,329 @@
+"""Follows devices that stay in patients, so that a recall finds them.
+
+On the ledger, an implant is a pack that was dispensed to a commitment. The implanting hospital has the opening of the
+commitment. Other hospitals get it only if the patient permits that. If nobody knows a device's serial number, the
+hospital notes only its lot, and the ledger has nothing.
+
+In the patient's trail, a request for their devices is an ordinary look at the list of their records. A line of its own
+would tell all members that the patient has an implant.
+"""
+
+import logging
+from collections.abc import Callable, Iterator
+from functools import cache
+from typing import Annotated
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from caretrace.answers import product as answers
+from caretrace.keys.did import encode_did
+from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, Uint, Value
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.product import Gtin, LotNumber, LotRecalled, lot_id, unit_id
+from caretrace.protocol.product_state import LOTS, SERIES, UNITS, Dispensing, holds
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.peer_service import RAW, PeerService, or_empty
+from node.hospital.records.record_search import Listings, wait_until_noted
+from node.hospital.supply_chain.dispensing import Counter, patient_commitment
+from node.hospital.supply_chain.lot_stock import LotStock
+from node.hospital.supply_chain.sending import Submission
+from node.hospital.supply_chain.serials import Serials, Unit
+from node.hospital.supply_chain.stock import LotImplant, Pack, Recipient, StockStore, TradeError, check_expiry
+from node.ledger.contracts.access import standing_consents
+from node.ledger.contracts.entries import MEMBERS, acts_for
+from node.ledger.contracts.policy import Request, decide
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.views.rendering import show_time_ms
+
+IMPLANTS_TIMEOUT_S = 15.0
+IMPLANTS_MAX = 1024
+NO_CONSENT = "the patient has not let {} keep what concerns their safety"
+_AT_MOST = msgspec.Meta(max_length=IMPLANTS_MAX)
+
+log = logging.getLogger("caretrace.trade")
+
+
+class Opening(Value, frozen=True):
+    """A patient's device, and the salt of the commitment to this patient on the ledger."""
+
+    series: Bytes32
+    number: Uint
+    salt: Bytes16
+
+
+class LotNote(Value, frozen=True):
+    """A device of which only the lot is known, and when that was noted."""
+
+    gtin: Gtin
+    lot: LotNumber
+    time_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 47)]
+
+
+class ImplantNotes(Value, frozen=True):
+    """What the ledger cannot show: the commitments whose serial number was scanned, and devices known by lot."""
+
+    scanned: Annotated[tuple[Bytes32, ...], _AT_MOST]
+    by_lot: Annotated[tuple[LotNote, ...], _AT_MOST]
+
+
+OPENINGS: Form[tuple[Opening, ...]] = Form(Annotated[tuple[Opening, ...], _AT_MOST], 80 * IMPLANTS_MAX)
+NOTES: Form[ImplantNotes] = Form(ImplantNotes, 100 * IMPLANTS_MAX)
+IMPLANTS_SERVICE = PeerService("trade.implants", RAW, or_empty(OPENINGS), IMPLANTS_TIMEOUT_S, logger=log.name)
+NOTES_SERVICE = PeerService("trade.implant_notes", RAW, or_empty(NOTES), IMPLANTS_TIMEOUT_S, logger=log.name)
+
+
+def _may_follow(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
+    """Tell whether a patient's consents let a member keep a list of their devices: ``share`` for patient safety."""
+    wish = replace(Request.of_member(member, action="share", purpose="PATSFTY", time_s=time_s), category="device")
+    return decide(standing_consents(state, patient, wish), wish).is_permitted
+
+
+class Implant(msgspec.Struct, frozen=True, kw_only=True):
+    """A device in a patient.
+
+    ``is_scanned`` says that ``serial`` came from the device. Releases up to 0.5.0 chose one if they got only the lot,
+    and did not note that. ``is_named_by_recall`` says that a recall names ``serial``.
+    """
+
+    patient: bytes
+    gtin: str
+    lot: str
+    hospital: str
+    time_ms: int
+    serial: str | None = None
+    is_scanned: bool = False
+    is_named_by_recall: bool = False
+
+
+class Implants:
+    """The implants that a member follows."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        book: StockStore,
+        serials: Serials,
+        lots: LotStock,
+        counter: Counter,
+        listings: Listings,
+    ) -> None:
+        """Follow for the member."""
+        self._context = context
+        self._book = book
+        self._serials = serials
+        self._lots = lots
+        self._counter = counter
+        self._listings = listings
+
+    async def implant(self, pack: Pack, patient: bytes) -> Submission:
+        """Dispense a device to the patient who gets it, and follow it.
+
+        Raises:
+            TradeError: the patient does not permit it, or this member does not hold the device.
+        """
+        self._check_consent(patient)
+        return await self._counter.dispense(pack, patient, implanted_by=self._context.member)
+
+    def note_by_lot(self, gtin: str, lot: str, expiry: str | None, patient: bytes) -> None:
+        """Note that a patient has one device of a lot, whose serial number is unknown. Nothing is dispensed.
+
+        Raises:
+            TradeError: the patient does not permit it, or the ledger has no such lot or another expiry.
+        """
+        self._check_consent(patient)
+        entry = self._lots.entry(gtin, lot)
+        if expiry is not None:
+            check_expiry(entry, expiry)
+        # Each note needs a time of its own: a patient may get two devices of one lot.
+        time_ms = max([self._context.wall_ms(), *(each.time_ms + 1 for each in self._book.lot_implants(patient))])
+        self._book.change_lot_implants(add=[LotImplant(patient, gtin, lot, self._context.member, time_ms)])
+
+    def remove_by_lot(self, gtin: str, lot: str, patient: bytes) -> bool:
+        """Remove the newest note that a patient has a device of a lot. Return whether there was one."""
+        noted = [each for each in self._book.lot_implants(patient) if (each.gtin, each.lot) == (gtin, lot)]
+        self._book.change_lot_implants(remove=noted[-1:])
+        return bool(noted)
+
+    def _check_consent(self, patient: bytes) -> None:
+        if not self.is_named(patient):
+            raise TradeError("product.no_consent", NO_CONSENT.format(self._context.member), "patient")
+
+    def _may_know(self, patient: bytes, member: str) -> bool:
+        return _may_follow(self._context.state, patient, member, self._context.ledger.head.header.time_ms // 1000)
+
+    async def follow(self, patient: bytes, hospital: str) -> bool:
+        """Ask another hospital which devices it has implanted in a patient, and follow them.
+
+        Return whether it also sent its notes. Releases up to 0.5.0 have none.
+
+        Raises:
+            TradeError: the patient does not permit it, the hospital does not answer, or the ledger contradicts it.
+        """
+        self._check_consent(patient)
+        await self._listings.note(patient, None)
+        try:
+            openings = await IMPLANTS_SERVICE.request(self._context.peers, hospital, patient)
+        except (PeerUnreachableError, DecodeError) as error:
+            raise TradeError("product.not_told", f"{hospital}: {error}", "from") from None
+        if openings is None:
+            why = "its ledger lacks the consent, or the line about this request. Try again in a minute"
+            raise TradeError("product.not_told", f"{hospital}: {why}", "from")
+        found = {
+            patient_commitment(patient, each.salt): Recipient(patient, each.salt, each.series, each.number)
+            for each in openings
+        }
+        # Check each device on the ledger, because the hospital may be wrong or lie.
+        if not all(self._dispensing(commitment, given) for commitment, given in found.items()):
+            raise TradeError("product.not_told", f"{hospital} names what the ledger does not know so", "from")
+        self._book.note_implants(hospital, found.items())
+        notes = await NOTES_SERVICE.ask(self._context.peers, hospital, patient)
+        if notes is None:
+            return False
+        self._book.note_scanned(found.keys() & set(notes.scanned))
+        self._book.change_lot_implants(
+            remove=[each for each in self._book.lot_implants(patient) if each.hospital == hospital],
+            add=[LotImplant(patient, each.gtin, each.lot, hospital, each.time_ms) for each in notes.by_lot],
+        )
+        return True
+
+    def _dispensing(self, commitment: bytes, given: Recipient) -> Dispensing | None:
+        """Return how a device was dispensed to a patient; None if this patient does not have it (any more)."""
+        dispensed = UNITS.get(self._context.state, unit_id(given.series, given.number)).dispensed
+        return dispensed if dispensed is not None and dispensed.patient == commitment else None
+
+    @IMPLANTS_SERVICE.handler
+    async def on_request(self, peer: str, patient: bytes) -> tuple[Opening, ...] | None:
+        """Tell another hospital which devices a patient got here. Without the patient's permission, tell it nothing."""
+        if not await self._may_tell(peer, patient):
+            return None
+        return tuple(Opening(each.series, each.number, each.salt) for each in self._own(patient).values())[
+            :IMPLANTS_MAX
+        ]
+
+    @NOTES_SERVICE.handler
+    async def on_notes_request(self, peer: str, patient: bytes) -> ImplantNotes | None:
+        """Tell it which of their serial numbers were scanned, and which devices are known only by lot."""
+        if not await self._may_tell(peer, patient):
+            return None
+        scanned = tuple(filter(self._book.is_scanned, self._own(patient)))
+        by_lot = tuple(
+            LotNote(each.gtin, each.lot, each.time_ms)
+            for each in self._book.lot_implants(patient)
+            if self._is_own(each.hospital)
+        )
+        return ImplantNotes(scanned[:IMPLANTS_MAX], by_lot[:IMPLANTS_MAX])
+
+    def _own(self, patient: bytes) -> dict[bytes, Recipient]:
+        return {
+            commitment: given
+            for series in self._book.implanted_series(patient)
+            for commitment, given, hospital in self._book.implants(series, patient)
+            if self._is_own(hospital) and self._dispensing(commitment, given)
+        }
+
+    def _is_own(self, hospital: str) -> bool:
+        return acts_for(self._context.member, hospital, self._context.state)
+
+    async def _may_tell(self, peer: str, patient: bytes) -> bool:
+        if len(patient) != 32 or not self._may_know(patient, peer):
+            log.warning("%s asks for implants of a patient who has not let it", peer)
+            return False
+        # Releases up to 0.4.0 ask without a line. They cannot run on a network of version 3.
+        if version_in_force(self._context.state) >= 3 and not await self._is_noted(patient, peer):
+            log.warning("%s asks for implants, and the patient's trail does not show that", peer)
+            return False
+        return True
+
+    async def _is_noted(self, patient: bytes, peer: str) -> bool:
+        """Wait until the patient's trail shows that a hospital has looked today, and the patient still permits it."""
+
+        async def reach(height: int) -> bool:
+            return await self._context.commits.wait_above(height - 1) >= height
+
+        member = MEMBERS.get(self._context.state, peer)
+        is_noted = member is not None and await wait_until_noted(
+            self._context.ledger, patient, member.organisation_key, self._context.wall_ms, reach, IMPLANTS_TIMEOUT_S / 2
+        )
+        return is_noted and self._may_know(patient, peer)
+
+    def listed(self, patient: bytes | None = None, *, recalled: bool = False) -> list[answers.ImplantedDevice]:
+        """Return the implants that this member follows: all of them, those of one patient, or only recalled ones.
+
+        If single devices of a lot are recalled, each implant of it without a scanned serial number is ``possibly``
+        among them, and counts as recalled. A line names the patient only while they permit it.
+        """
+        lines = []
+        recall_of = cache(self._recall_of)
+        for each in self._implants(patient, lambda gtin, lot: not recalled or any(recall_of(gtin, lot))):
+            level, has_recalled_packs = recall_of(each.gtin, each.lot)
+            is_certain = level is not None or (each.is_scanned and each.is_named_by_recall)
+            is_possible = not is_certain and not each.is_scanned and (each.is_named_by_recall or has_recalled_packs)
+            if is_certain or is_possible or not recalled:
+                named = encode_did(each.patient) if self.is_named(each.patient) else None
+                lines.append(
+                    answers.ImplantedDevice(
+                        patient=named,
+                        gtin=each.gtin,
+                        lot=each.lot,
+                        serial=each.serial,
+                        scanned=each.is_scanned,
+                        recalled=is_certain or is_possible,
+                        possibly=is_possible,
+                        level=level,
+                        hospital=each.hospital,
+                        implanted=show_time_ms(each.time_ms),
+                    )
+                )
+        return lines
+
+    def _recall_of(self, gtin: str, lot: str) -> tuple[int | None, bool]:
+        """Return the class of a recall of the whole lot, if any, and whether single packs of it are recalled."""
+        entry = LOTS.get(self._context.state, lot_id(gtin, lot))
+        level = None if entry is None else entry.level
+        return level, self._lots.is_partly_recalled(gtin, lot)
+
+    def _implants(self, patient: bytes | None, is_wanted: Callable[[str, str], bool]) -> Iterator[Implant]:
+        state = self._context.state
+        for series in self._book.implanted_series(patient):
+            entry = SERIES.get(state, series)
+            lot = None if entry is None else LOTS.get(state, entry.lot)
+            if entry is None or lot is None or not (entry.recalled or is_wanted(lot.gtin, lot.lot)):
+                continue
+            for commitment, given, hospital in self._book.implants(series, patient):
+                if dispensed := self._dispensing(commitment, given):
+                    yield Implant(
+                        patient=given.patient,
+                        gtin=lot.gtin,
+                        lot=lot.lot,
+                        hospital=hospital,
+                        time_ms=dispensed.time_ms,
+                        serial=self._serials.printed(Unit(series, given.number)),
+                        is_scanned=self._book.is_scanned(commitment),
+                        is_named_by_recall=holds(entry.recalled, given.number),
+                    )
+        yield from (Implant(**each._asdict()) for each in self._book.lot_implants(patient))
+
+    def is_unconfirmed(self, unit: Unit) -> bool:
+        """Tell whether a unit is in a patient by a serial number that may have been chosen instead of scanned."""
+        dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
+        if dispensed is None or self._book.is_scanned(dispensed.patient) or self._serials.printed(unit) is None:
+            return False
+        return any(commitment == dispensed.patient for commitment, *_ in self._book.implants(unit.series))
+
+    def is_named(self, patient: bytes) -> bool:
+        """Tell whether a patient permits this member to know which devices they have."""
+        return self._may_know(patient, self._context.member)
+
+    def count_recalled(self) -> int:
+        """Return how many of the implants that this member follows are recalled, or possibly recalled."""
+        return len(self.listed(recalled=True))
+
+    async def on_recall(self, event: LotRecalled) -> None:
+        """Log that patients of this member have a recalled device."""
+        lines = await trio.to_thread.run_sync(lambda: self.listed(recalled=True))
+        count = sum((line.gtin, line.lot) == (event.gtin, event.lot) for line in lines)
+        if count:
+            log.warning("%d recalled implants of lot %s: caretrace product implants --recalled", count, event.lot)

@@ -1,0 +1,266 @@
+"""Lists for a member's operator: stock, shipments, reports about recalled lots, and open quarantines."""
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import islice
+
+import msgspec
+
+from caretrace.answers import product as answers
+from caretrace.keys.did import encode_did
+from caretrace.protocol.product import Run, UnitsQuarantined, UnusableDispensed, lot_id
+from caretrace.protocol.product_state import HOLDINGS, LOTS, QUARANTINES, SERIES, holds, unit_count
+from node.hospital.supply_chain.deliveries import REPORT
+from node.hospital.supply_chain.implants import Implants
+from node.hospital.supply_chain.recalls import RecallReports
+from node.hospital.supply_chain.serials import Serials, Unit
+from node.hospital.supply_chain.stock import Price, Stock, StockStore, Terms
+from node.ledger.contracts.entries import acts_for
+from node.ledger.views.product import show_quarantine
+from node.ledger.views.rendering import show_id, show_time_ms, show_time_s
+from storage.ledger import Ledger
+
+SERIALS_SHOWN_MAX = 100
+
+
+class LotSpread(msgspec.Struct):
+    """Where the packs of a lot are: by the reports of the members, and at this one."""
+
+    holders: list[answers.RecallReport]
+    here: answers.LotHere
+
+
+class Inventory:
+    """Lists the entries of the book, each with its current status on the ledger."""
+
+    def __init__(
+        self,
+        member: str,
+        ledger: Ledger,
+        book: StockStore,
+        serials: Serials,
+        stock: Stock,
+        reports: RecallReports,
+        implants: Implants,
+    ) -> None:
+        """Read only."""
+        self._member = member
+        self._ledger = ledger
+        self._book = book
+        self._serials = serials
+        self._stock = stock
+        self._reports = reports
+        self._implants = implants
+
+    def held(self) -> answers.StockList:
+        """Return how many packs of each lot this member holds, and its closed containers."""
+        state = self._ledger.state
+        lots, recalled = Counter[bytes](), Counter[bytes]()
+        containers = []
+        for holding in self._book.holdings():
+            entry = HOLDINGS.get(state, holding)
+            if entry is None or not (entry.stock or entry.holdings) or not self._stock.key_of(state, entry):
+                continue
+            for stock in entry.stock:
+                series = SERIES.get(state, stock.series)
+                assert series is not None, "units in a holding were commissioned"
+                lots[series.lot] += unit_count(stock.runs)
+                recalled[series.lot] += unit_count(self._stock.recalled(stock.series, stock.runs))
+            if entry.is_closed:
+                sscc, units = self._book.label_of(holding), sum(unit_count(stock.runs) for stock in entry.stock)
+                containers.append(answers.ContainerInStock(sscc=sscc, packs=units, containers=len(entry.holdings)))
+        listed = [self._lot(lot, count, recalled[lot]) for lot, count in lots.items()]
+        return answers.StockList(lots=listed, containers=containers)
+
+    def _lot(self, lot: bytes, packs: int, recalled_packs: int) -> answers.LotInStock:
+        entry = LOTS.get(self._ledger.state, lot)
+        assert entry is not None, "every series belongs to a lot"
+        return answers.LotInStock(
+            gtin=entry.gtin,
+            lot=entry.lot,
+            expiry=show_time_s(entry.expiry_s),
+            recalled=entry.level is not None,
+            packs=packs,
+            recalled_packs=recalled_packs,
+        )
+
+    def shipments(self) -> list[answers.Shipment]:
+        """Return the shipments from and to this member, the newest first."""
+        found = [(shipment, self._book.terms_of(shipment)) for shipment in self._book.shipments()]
+        shown = (self._shipment(shipment, terms) for shipment, terms in found if terms is not None)
+        return sorted(filter(None, shown), key=lambda each: each.time, reverse=True)
+
+    def _shipment(self, shipment: bytes, terms: Terms) -> answers.Shipment | None:
+        entry = HOLDINGS.get(self._ledger.state, shipment)
+        if entry is None or not isinstance(terms.price, Price):
+            return None
+        parties = terms.parties
+        transfer = entry.on_its_way(self._ledger.head.header.time_ms)
+        # After the answer, a key of the receiver holds the shipment if it was accepted, else a key of the sender.
+        is_taken = self._book.is_own(entry.holder) == acts_for(self._member, parties.receiver, self._ledger.state)
+        answer = "received" if is_taken else "refused"
+        status = "on-its-way" if transfer else "returned" if entry.transfer else answer
+        until = None if transfer is None else show_time_ms(transfer.until_ms)
+        inside = [self._book.label_of(holding) for holding in entry.holdings]
+        arriving = self._stock.inside([shipment]) if transfer else ()
+        stocks = (stock for _, each in arriving for stock in each.stock)
+        return answers.Shipment(
+            shipment=show_id("holding", shipment),
+            status=status,
+            until=until,
+            containers=inside,
+            recalled_packs=sum(unit_count(self._stock.recalled(stock.series, stock.runs)) for stock in stocks),
+            from_=parties.sender,
+            to=parties.receiver,
+            time=show_time_s(parties.time_s),
+            documents=list(parties.documents),
+            price=terms.price.price or None,
+        )
+
+    def of_lot(self, lot: bytes) -> LotSpread:
+        """Return what each member has reported of a recalled lot, and who got packs of it here.
+
+        If only some packs of the lot are recalled, nobody is named who got other serial numbers. ``possibly`` has
+        the patients whose implant may be one of them; they are in ``patients`` too.
+        """
+        holders = []
+        for member, report in self._book.reports(lot):
+            shares = REPORT.decode(report).shares
+            held, dispensed = sum(share.held for share in shares), sum(share.dispensed for share in shares)
+            holders.append(answers.RecallReport(member=member, held=held, dispensed=dispensed))
+        entries = {series: SERIES.get(self._ledger.state, series) for series in self._book.series()}
+        of_lot = {series: entry for series, entry in entries.items() if entry is not None and entry.lot == lot}
+        given = [(series, number, who) for series in of_lot for number, who in self._recipients(series)]
+        if any(entry.recalled and self._stock.has_serials(series) for series, entry in of_lot.items()):
+            given = [each for each in given if self._stock.recalled(each[0], (Run(each[1], 1),))]
+        recipients = {who for *_, who in given}
+        wards = {each: name for each in recipients if (name := self._book.ward_name(each)) is not None}
+        stock = {series: self._reports.held(series) for series in of_lot}
+        recalled = (
+            Unit(series, number)
+            for series, runs in stock.items()
+            for run in self._stock.recalled(series, runs)
+            for number in range(run.first, run.first + run.count)
+        )
+        serials = map(self._serials.printed, islice(recalled, SERIALS_SHOWN_MAX))
+        implants = self._implants.listed(recalled=True)
+        unscanned = [
+            (each.patient, each.possibly)
+            for each in implants
+            if not each.scanned and each.patient and lot_id(each.gtin, each.lot) == lot
+        ]
+        patients = {*map(encode_did, recipients - wards.keys()), *(patient for patient, _ in unscanned)}
+        here = answers.LotHere(
+            held=sum(map(unit_count, stock.values())),
+            recalled=[serial for serial in serials if serial is not None],
+            recalled_packs=sum(unit_count(self._stock.recalled(*each)) for each in stock.items()),
+            patients=sorted(patients),
+            possibly=sorted({patient for patient, is_possible in unscanned if is_possible}),
+            wards=sorted(wards.values()),
+        )
+        return LotSpread(holders=holders, here=here)
+
+    def given_unusable(self, lot: bytes) -> list[answers.UnusablePack]:
+        """Return the packs of a lot that were reported as given out when they were already unusable.
+
+        Reports in blocks that this node does not have are missing.
+        """
+        return [
+            answers.UnusablePack(
+                serial=self._serials.printed(Unit(event.series, event.number)),
+                reason=event.reason,
+                given=show_time_s(event.given_s),
+                reported=show_time_ms(self._ledger.header(height).time_ms),
+            )
+            for height, index in self._ledger.trail(lot)
+            for event in self._ledger.outcome(height, index).events
+            if isinstance(event, UnusableDispensed)
+        ]
+
+    def recalls(self) -> list[answers.RecallNotice]:
+        """Return the recalls of packs that this member has or has given out, the most serious class first."""
+        state, found = self._ledger.state, list[answers.RecallNotice]()
+        entries = [entry for series in self._book.series() if (entry := SERIES.get(state, series)) is not None]
+        of_implants = [lot_id(each.gtin, each.lot) for each in self._implants.listed(recalled=True)]
+        in_part = {*(entry.lot for entry in entries if entry.recalled), *of_implants}
+        for name in dict.fromkeys((*(entry.lot for entry in entries), *of_implants)):
+            lot = LOTS.get(state, name)
+            if lot is None or (lot.level is None and name not in in_part):
+                continue
+            here = self.of_lot(name).here
+            if here.recalled or here.recalled_packs or here.patients or here.wards:
+                found.append(
+                    answers.RecallNotice(
+                        gtin=lot.gtin,
+                        lot=lot.lot,
+                        level=lot.level,
+                        shelf=here.recalled,
+                        recalled_packs=here.recalled_packs,
+                        patients=here.patients,
+                        possibly=here.possibly,
+                        wards=here.wards,
+                    )
+                )
+        return sorted(found, key=lambda each: each.level or 0)  # The state has no class for single packs.
+
+    def _recipients(self, series: bytes) -> Iterator[tuple[int, bytes]]:
+        """Yield who got packs of a series, or parts of them, here, after the pack's number.
+
+        Patients with an implant are included only if they permit it.
+        """
+        yield from self._book.parts_of(series)
+        implanted = {given.number for _, given, _ in self._book.implants(series)}
+        for number, patient in self._reports.patients(self._ledger.state, series).items():
+            if number not in implanted or self._implants.is_named(patient):
+                yield number, patient
+
+
+class Quarantines:
+    """Finds quarantines by the series whose lists this node has, which are those of all makers."""
+
+    def __init__(self, ledger: Ledger, serials: Serials) -> None:
+        """Read only."""
+        self._ledger = ledger
+        self._serials = serials
+
+    def show(self, quarantine: bytes) -> answers.QuarantinedPacks | None:
+        """Show a quarantine with the serial numbers of the packs, or of the first of them; None if there is none."""
+        entry = QUARANTINES.get(self._ledger.state, quarantine)
+        shown = show_quarantine(self._ledger.state, quarantine, self._ledger.head.header.time_ms)
+        if entry is None or shown is None:
+            return None
+        numbers = (number for run in entry.runs for number in range(run.first, run.first + run.count))
+        units = (Unit(entry.series, number) for number in islice(numbers, SERIALS_SHOWN_MAX))
+        serials = map(self._serials.printed, units)
+        shown.serials = [serial for serial in serials if serial is not None]
+        return shown
+
+    def waiting(self, *, overdue: bool = False) -> list[answers.QuarantinedPacks]:
+        """Return the quarantines that nobody has resolved, the earliest deadline first.
+
+        With ``overdue``, return only those whose deadline has passed. Quarantines in blocks that this node does not
+        have are missing.
+        """
+        statuses = ("overdue",) if overdue else ("overdue", "open")
+        shown = (self.show(quarantine) for quarantine in self._known())
+        waiting = [each for each in shown if each is not None and each.status in statuses]
+        return sorted(waiting, key=lambda each: each.due)
+
+    def _known(self) -> Iterator[bytes]:
+        for series in self._serials.series():
+            entry = SERIES.get(self._ledger.state, series)
+            # Few series have packs in quarantine now. Do not read the trails of the others.
+            if entry is None or not entry.quarantined:
+                continue
+            yield from self._of_series(series)
+
+    def is_illegitimate(self, unit: Unit) -> bool:
+        """Tell whether the maker or a regulator has found that a pack in quarantine is not genuine."""
+        entries = (QUARANTINES.get(self._ledger.state, each) for each in self._of_series(unit.series))
+        return any(each and each.finding == "illegitimate" and holds(each.runs, unit.number) for each in entries)
+
+    def _of_series(self, series: bytes) -> Iterator[bytes]:
+        for place in self._ledger.trail(series):
+            for event in self._ledger.outcome(*place).events:
+                if isinstance(event, UnitsQuarantined) and event.series == series:
+                    yield event.quarantine

@@ -1,0 +1,54 @@
+"""Recovers the packs that this member has commissioned and its book does not know, as after a restoration.
+
+The ledger does not show who has received a shipment, so goods that have arrived since cannot be found this way.
+"""
+
+from collections.abc import Container
+
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.product_state import HOLDINGS, SERIES
+from caretrace.protocol.transaction import derived_id
+from node.hospital.supply_chain.serials import Serials
+from node.hospital.supply_chain.stock import StockStore
+from node.hospital.vault.inventory import ACCEPTED, MISSING, Loss
+from node.ledger.contracts.product import lot_of
+
+_ADVICE = "they cannot be shipped or dispensed without their key: put back a newer trade/book.db, if you have one"
+_ADVICE_FOR_REST = (
+    "some were packed, shipped or dispensed since: put back a newer trade/book.db, or give those up and get the "
+    f"others back with: cat {MISSING} >> {ACCEPTED}"
+)
+
+
+class LostGoods:
+    """Compares one member's book with the ledger."""
+
+    def __init__(self, member: str, book: StockStore, serials: Serials) -> None:
+        """Compare nothing yet."""
+        self._member = member
+        self._book = book
+        self._serials = serials
+        self._settled: set[bytes] = set()
+
+    def recover(self, state: StateReader, accepted: Container[str] = ()) -> list[Loss]:
+        """Put lost commissions back into the book, and return those that stay lost. This blocks on the disk.
+
+        If some packs have left a commission, the others return once that loss is ``accepted``. So it stays named.
+        """
+        found = []
+        for series in sorted({*self._serials.series()} - self._settled):
+            if (entry := SERIES.get(state, series)) is None:
+                continue
+            lot, holding, line = lot_of(entry, state), derived_id(entry.transaction), f"series {series.hex()}"
+            if lot.member != self._member or self._book.knows(holding):
+                self._settled.add(series)
+                continue
+            held, advice = HOLDINGS.get(state, holding), _ADVICE
+            if held and self._book.regain_key(series, held.holder):
+                if held.transaction == entry.transaction or line in accepted:
+                    self._book.note_holding(holding, [series])
+                    continue
+                advice = _ADVICE_FOR_REST
+            what = f"trade/book.db lacks {entry.count} packs of {lot.gtin}, lot {lot.lot}, that were commissioned here"
+            found.append(Loss(line, what, advice))
+        return found

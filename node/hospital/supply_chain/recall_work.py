@@ -1,0 +1,73 @@
+"""Lists what a pharmacy must do about each recall, and notes who has done it."""
+
+from caretrace.answers.product import RecallNotice, RecallTask
+from caretrace.keys.did import encode_did
+from caretrace.protocol.codec import encode, tagged_digest
+from caretrace.protocol.product import Run, lot_id
+from caretrace.protocol.product_state import SERIES, unit_count
+from node.hospital.supply_chain.inventory import Inventory
+from node.hospital.supply_chain.lot_stock import LotStock
+from node.hospital.supply_chain.serials import Unit
+from node.hospital.supply_chain.stock import Handover, Stock, StockStore
+from node.ledger.views.rendering import show_time_s
+from storage.ledger import Ledger
+
+
+class RecallWork:
+    """The recalls that concern this member, each with its tasks.
+
+    A task's id is a digest of what it is about. So it opens again if its recall gets more serious or names more
+    packs, and the shelf's task also if the number of packs in stock changes.
+    """
+
+    def __init__(self, ledger: Ledger, book: StockStore, stock: Stock, lots: LotStock, inventory: Inventory) -> None:
+        """Read only."""
+        self._ledger = ledger
+        self._book = book
+        self._stock = stock
+        self._lots = lots
+        self._inventory = inventory
+
+    def listed(self) -> list[RecallNotice]:
+        """Return the recalls, the most serious class first."""
+        recalls, gone = self._inventory.recalls(), self._book.unreported()
+        for recall in recalls:
+            for handover in gone:
+                self._move(handover, recall)
+            recall.product, recall.tasks = self._book.product(recall.gtin), self._tasks(recall)
+        return recalls
+
+    def _move(self, handover: Handover, recall: RecallNotice) -> None:
+        """Move an unreported pack from a recall's shelf to its recipient. The ledger still has it in stock."""
+        series = SERIES.get(self._ledger.state, handover.series)
+        is_of_lot = series is not None and series.lot == lot_id(recall.gtin, recall.lot)
+        if not is_of_lot or not self._stock.recalled(handover.series, (Run(handover.number, 1),)):
+            return
+        if self._stock.find(Unit(handover.series, handover.number)):
+            recall.shelf = [serial for serial in recall.shelf if serial != handover.serial]
+            recall.recalled_packs -= 1
+        if ward := self._book.ward_name(handover.recipient):
+            recall.wards = sorted({*recall.wards, ward})
+        else:
+            recall.patients = sorted({*recall.patients, encode_did(handover.recipient)})
+
+    def _tasks(self, recall: RecallNotice) -> list[RecallTask]:
+        extent = sum(unit_count(each.recalled) for each in self._lots.series(recall.gtin, recall.lot).values())
+
+        def task(kind: str, who: str | None, packs: int = 0) -> RecallTask:
+            about = (recall.gtin, recall.lot, recall.level, extent, kind, who, packs)
+            name = tagged_digest(b"CARETRACE/recall-task/1", encode(about))
+            pharmacist, time_s = self._book.task_done(name) or (b"", None)
+            return RecallTask(
+                task=name.hex(),
+                kind=kind,
+                who=who,
+                done=None if time_s is None else show_time_s(time_s),
+                done_by=encode_did(pharmacist) if pharmacist else None,
+            )
+
+        return [
+            *([task("shelf", None, recall.recalled_packs)] if recall.recalled_packs else []),
+            *(task("patient", did) for did in recall.patients),
+            *(task("ward", name) for name in recall.wards),
+        ]

@@ -1,0 +1,298 @@
+"""Follows recalls: reports how many recalled packs this member has, and stops the packs that it made from them."""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import trio
+from typing_extensions import override
+
+from caretrace.protocol.block import Event
+from caretrace.protocol.codec import encode
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.product import (
+    LotRecalled,
+    ShipmentAnswered,
+    ShipmentSplit,
+    UnitDispensed,
+    UnitsEnded,
+    UnitsRestored,
+    UnitTakenBack,
+    UnusableDispensed,
+    unit_id,
+)
+from caretrace.protocol.product_state import (
+    HOLDINGS,
+    LOTS,
+    REGULATORS,
+    SERIES,
+    UNITS,
+    Runs,
+    SeriesEntry,
+    joined,
+    unit_count,
+)
+from node.hospital.member.context import MemberContext
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.supply_chain.deliveries import REPORT, REPORT_SERIES_MAX, REPORT_SERVICE, Deliveries, Report, Share
+from node.hospital.supply_chain.stock import MissedPeriod, Stock, StockStore, runs_of
+from node.ledger.contracts.entries import present_name
+
+REPORT_LIFETIME_S = 90 * 86_400
+HISTORY_WAIT_MS = 30 * 86_400_000
+Movement = ShipmentAnswered | ShipmentSplit | UnitTakenBack | UnitsEnded | UnitsRestored
+"""The events after which a member may have more or fewer recalled packs."""
+
+log = logging.getLogger("caretrace.trade")
+
+
+def _own_series(book: StockStore, state: StateReader) -> Iterator[tuple[bytes, SeriesEntry]]:
+    return ((series, entry) for series in book.known_series() if (entry := SERIES.get(state, series)) is not None)
+
+
+# --- Reports ----------------------------------------------------------------------------------------------------------
+
+
+class RecallReports(Follower[bytes | Event]):
+    """Keeps this member's reports about recalled lots true. A key is an event of a new block, or the id of a lot."""
+
+    name = "recall_reports"
+    ends_node = True
+
+    def __init__(self, context: MemberContext, book: StockStore, stock: Stock, deliveries: Deliveries) -> None:
+        """Send the reports through ``deliveries``."""
+        super().__init__(context)
+        self._book = book
+        self._stock = stock
+        self._deliveries = deliveries
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> Iterator[Event]:
+        """Yield the recalls, and the events that may have moved recalled packs."""
+        for call, event in block.events("product."):
+            # A pack that was given out during an outage may be recalled by now.
+            is_late = isinstance(event, UnitDispensed) and call.method.name == "product.dispense/2"
+            if is_late or isinstance(event, Movement | LotRecalled | UnusableDispensed):
+                yield event
+
+    @override
+    async def keys_due(self) -> list[bytes]:
+        """Return the lots that this member has packs of, or has reported about."""
+        return list(await trio.to_thread.run_sync(self._series_by_lot))
+
+    @override
+    async def work(self, keys: Sequence[bytes | Event]) -> tuple[()]:
+        """Store the reports that have changed, for ``deliveries``."""
+        self._deliveries.want(*await trio.to_thread.run_sync(lambda: list(self._renew(keys))))
+        return ()
+
+    def _renew(self, keys: Sequence[bytes | Event]) -> Iterator[bytes]:
+        """Yield each lot after its new report is stored. So do the methods below."""
+        yield from self._report_again([key for key in keys if isinstance(key, bytes)])
+        yield from self._on_moves([key for key in keys if isinstance(key, Movement | UnitDispensed)])
+        for event in keys:
+            if isinstance(event, LotRecalled):
+                yield from self._report(event.lot_id, self._book.series())
+            elif isinstance(event, UnusableDispensed):
+                words = "a pack of lot %s of %s was given out unchecked, and is %s: caretrace product lot"
+                log.warning(words, event.lot, event.gtin, event.reason)
+
+    def _series_by_lot(self) -> dict[bytes, list[bytes]]:
+        by_lot = {lot: list[bytes]() for lot in self._book.reported_lots()}
+        for series, entry in _own_series(self._book, self._context.state):
+            by_lot.setdefault(entry.lot, []).append(series)
+        return by_lot
+
+    def _report_again(self, lots: Sequence[bytes]) -> Iterator[bytes]:
+        """Report about lots whose recalls and moves this node may have missed.
+
+        Lots that were recalled lately are reported even if nothing has changed: only a member's newest report counts,
+        so a second one does no harm.
+        """
+        by_lot, now_s = self._series_by_lot() if lots else {}, self._context.ledger.head.header.time_ms // 1000
+        for lot in lots:
+            recalled_ms = entry.recalled_ms if (entry := LOTS.get(self._context.state, lot)) else None
+            is_recent = recalled_ms is not None and recalled_ms // 1000 + REPORT_LIFETIME_S > now_s
+            yield from self._report(lot, by_lot.get(lot, ()), again=is_recent)
+
+    def _on_moves(self, events: Iterable[Movement | UnitDispensed]) -> Iterator[bytes]:
+        """Report again if recalled packs came to this member, or left it."""
+        state, series, is_own = self._context.state, set[bytes](), False
+        for event in events:
+            places = [event.holding]
+            if isinstance(event, ShipmentSplit | UnitsRestored):
+                places += event.sources
+            if not any(map(self._book.knows, places)):
+                continue  # Other members' goods.
+            is_own = True
+            series.update(stock.series for _, entry in self._stock.inside(places) for stock in entry.stock)
+            if not isinstance(event, ShipmentAnswered | ShipmentSplit):
+                series.add(event.series)
+        if is_own:
+            lots = {entry.lot for each in series if (entry := SERIES.get(state, each)) is not None}
+            # Packs that left may have moved on already, so that their shipment does not show them any more.
+            for lot in lots.union(self._book.reported_lots()):
+                yield from self._report(lot, series)
+
+    def _report(self, lot: bytes, series: Iterable[bytes], *, again: bool = False) -> Iterator[bytes]:
+        """Report how many recalled packs of a lot this member has, if that has changed.
+
+        Only the regulators learn it, and the lot's maker unless a regulator has recalled the whole lot.
+        ``series`` are those that may have changed since the last report. With ``again``, repeat an unchanged report.
+        """
+        entry, last = LOTS.get(self._context.state, lot), self._book.own_report(lot)
+        before = () if last is None else REPORT.decode(last).shares
+        shares = self._shares(lot, {*series, *(share.series for share in before)})
+        if entry is None or (shares == before and not (again and shares)):
+            return
+        held, dispensed = sum(share.held for share in shares), sum(share.dispensed for share in shares)
+        if shares:
+            words = "lot %s of %s is recalled: this member has %d of the recalled packs, and has dispensed %d"
+            log.warning(words, entry.lot, entry.gtin, held, dispensed)
+        state = self._context.state
+        regulators = REGULATORS.get(state)
+        is_overseen = entry.recaller is not None and present_name(entry.recaller, state) in regulators
+        members = sorted(regulators if is_overseen else {present_name(entry.member, state), *regulators})
+        not_after_s = self._context.ledger.head.header.time_ms // 1000 + REPORT_LIFETIME_S
+        self._book.renew_report(lot, encode(Report(lot, shares)), members, REPORT_SERVICE.name, not_after_s)
+        yield lot
+
+    def _shares(self, lot: bytes, series: Iterable[bytes]) -> tuple[Share, ...]:
+        """Return how many recalled units of a lot this member has, by series."""
+        state, shares = self._context.state, list[Share]()
+        recall = LOTS.get(state, lot)
+        for each in sorted(series):
+            entry = SERIES.get(state, each)
+            if entry is None or recall is None or entry.lot != lot or (recall.level is None and not entry.recalled):
+                continue
+            found = (self.held(each), runs_of(self.patients(state, each)))
+            held, dispensed = (unit_count(self._stock.recalled(each, runs)) for runs in found)
+            if held or dispensed:
+                shares.append(Share(each, held, dispensed))
+        return tuple(shares[:REPORT_SERIES_MAX])
+
+    def held(self, series: bytes) -> Runs:
+        """Return the units that this member holds, or has shipped and the receiver has not accepted yet."""
+        state = self._context.state
+        held: Runs = ()
+        for holding in self._book.holdings_with(series):
+            entry = HOLDINGS.get(state, holding)
+            if entry is not None and self._stock.key_of(state, entry, leaving=True):
+                held = joined(held, entry.runs_of(series))
+        return held
+
+    def patients(self, state: StateReader, series: bytes) -> dict[int, bytes]:
+        """Return who got units of a series from this member and has not returned them, by number."""
+        return {
+            given.number: given.patient
+            for commitment, given in self._book.given_of(series)
+            if (dispensed := UNITS.get(state, unit_id(series, given.number)).dispensed) is not None
+            and dispensed.patient == commitment
+        }
+
+
+# --- Answers ----------------------------------------------------------------------------------------------------------
+# A second answer to a recall would put packs aside again that the member has cleared since. So the book stores the time
+# up to which recalls are answered, and the periods before it that this node has missed.
+
+
+class Recall(NamedTuple):
+    """A recall, and the time of its block."""
+
+    event: LotRecalled
+    time_ms: int
+
+
+class RecallAnswers(Follower[Recall | MissedPeriod]):
+    """Answers each recall once.
+
+    Attributes:
+        listeners: a recall counts as answered when these functions have returned.
+    """
+
+    name = "recall_answers"
+    retry_s = 30.0
+    rescan_s = 86_400.0  # So that a missed period never begins in blocks that were pruned while the node ran.
+    ends_node = True
+
+    def __init__(
+        self, context: MemberContext, book: StockStore, *listeners: Callable[[LotRecalled], Awaitable[None]]
+    ) -> None:
+        """Answer nothing before ``run``."""
+        super().__init__(context)
+        self.listeners = list(listeners)
+        self._book = book
+        self._answered_before_ms = book.answered_ms or 0
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> list[Recall]:
+        """Return the recalls of a block, unless a node with a new or older ledger executes it again."""
+        time_ms = block.header.time_ms
+        events = block.events("product.") if time_ms > self._answered_before_ms else ()
+        return [Recall(event, time_ms) for _, event in events if isinstance(event, LotRecalled)]
+
+    @override
+    async def keys_due(self) -> list[MissedPeriod]:
+        """Return the periods that this node or a predecessor has missed."""
+        return await trio.to_thread.run_sync(self._book.missed_periods, self._context.ledger.head.header.time_ms)
+
+    @override
+    async def work(self, keys: Sequence[Recall | MissedPeriod]) -> list[MissedPeriod]:
+        """Answer the recalls. A period is unfinished while its blocks are missing."""
+        unfinished = [key for key in keys if isinstance(key, MissedPeriod) and not await self._search(key)]
+        recalls = [key for key in keys if isinstance(key, Recall)]
+        await self._answer(recalls)
+        if recalls:
+            await trio.to_thread.run_sync(self._book.note_answered, max(each.time_ms for each in recalls))
+        return unfinished
+
+    async def _answer(self, recalls: Iterable[Recall]) -> None:
+        for recall in recalls:
+            for listener in self.listeners:
+                await listener(recall.event)
+
+    async def _search(self, period: MissedPeriod) -> bool:
+        """Answer the recalls of a period that this node can find. Queue the part whose blocks it lacks."""
+        head_ms, stored_from_ms = self._context.ledger.head.header.time_ms, self._stored_from_ms()
+        is_overdue = head_ms > period.until_ms + HISTORY_WAIT_MS
+        if head_ms < period.until_ms or (period.only_packs and stored_from_ms > period.until_ms and not is_overdue):
+            return False
+        recalls, has_recalled_packs = await trio.to_thread.run_sync(self._own_recalls, period.only_packs)
+        await self._answer(each for each in recalls if period.after_ms < each.time_ms <= period.until_ms)
+        rest = None
+        if has_recalled_packs and stored_from_ms > period.after_ms + 1:
+            if is_overdue and period.only_packs:
+                log.error("blocks that this node has missed never arrived. Check your packs: caretrace product stock")
+            else:
+                rest = MissedPeriod(period.after_ms, min(period.until_ms, stored_from_ms - 1), only_packs=True)
+                self.want(rest)
+        await trio.to_thread.run_sync(self._book.replace_period, period, rest)
+        return True
+
+    def _own_recalls(self, only_packs: bool) -> tuple[list[Recall], bool]:
+        """Return the recalls of this member's lots, and whether single packs of them are recalled.
+
+        The state has the recalls of whole lots. Only the blocks have those of single packs.
+        """
+        ledger, entries = self._context.ledger, [entry for _, entry in _own_series(self._book, self._context.state)]
+        with_packs = sorted({entry.lot for entry in entries if entry.recalled})
+        recalls = [
+            Recall(event, ledger.header(height).time_ms)
+            for lot in with_packs
+            for height, index in ledger.trail(lot, from_height=ledger.history_from)
+            for event in ledger.outcome(height, index).events
+            if isinstance(event, LotRecalled) and event.series is not None and event.lot_id == lot
+        ]
+        for name in () if only_packs else sorted({entry.lot for entry in entries}):
+            lot = LOTS.get(ledger.state, name)
+            if lot is not None and lot.recalled_ms is not None and lot.recaller is not None and lot.level is not None:
+                recalls.append(Recall(LotRecalled(lot.recaller, lot.gtin, lot.lot, None, lot.level), lot.recalled_ms))
+        return recalls, bool(with_packs)
+
+    def _stored_from_ms(self) -> int:
+        """Return the block time from which on this node has all blocks."""
+        ledger = self._context.ledger
+        lowest, head = ledger.history_from, ledger.head.header
+        if lowest <= 1:
+            return 0
+        return head.time_ms + 1 if lowest > head.height else ledger.header(lowest).time_ms

@@ -1,0 +1,234 @@
+"""Submits calls about goods without revealing who holds them (docs/adr/0039-keys-that-hold.md).
+
+The keys that hold the goods sign the call. Every call also names a payer, and this must not be the holder. So the
+node asks another member, picked at random, to sign as payer and to submit the call. Only this member learns who the
+holder is.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from secrets import SystemRandom
+from typing import Annotated, NamedTuple
+
+import msgspec
+from nacl.utils import random
+
+from caretrace.protocol.codec import Bytes64, DecodeError, Form, Value
+from caretrace.protocol.product import SendBack
+from caretrace.protocol.signatures import SignatureError, verify_signature
+from caretrace.protocol.transaction import (
+    BODY_BYTES_MAX,
+    ENVELOPE_BYTES_MAX,
+    LIFETIME_S_MAX,
+    Transaction,
+    decode_transaction,
+    encode_body,
+    encode_envelope,
+    is_lasting,
+    sign_body,
+    signing_preimage,
+    transaction_id,
+)
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import (
+    NONCE_BYTES,
+    CommitFeed,
+    PeerUnreachableError,
+    why_refused,
+)
+from node.hospital.member.peer_service import RAW, PeerService
+from node.hospital.member.transaction_outbox import OwedCalls
+from node.hospital.supply_chain.stock import StockStore, TradeError
+from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS
+from storage.ledger import Ledger
+
+log = logging.getLogger("caretrace.trade")
+
+
+PAYER_TIMEOUT_S = 5.0
+PAYERS_ASKED_MAX = 2
+LIFETIME_S = 600
+
+Note = Callable[[bytes], Awaitable[None]]
+"""Notes the result of a transaction, given its id, before the transaction is submitted."""
+
+
+class Submission(NamedTuple):
+    """The id of a submitted call, with the holding that it creates or changes, and the quarantine that it opens."""
+
+    transaction: bytes
+    holding: bytes | None = None
+    quarantine: bytes | None = None
+
+
+class UnpaidCall(Value, frozen=True):
+    """A call that the payer has not signed yet. The payer is its last signer; all others have signed."""
+
+    body: Annotated[bytes, msgspec.Meta(max_length=BODY_BYTES_MAX)]
+    signatures: Annotated[tuple[Bytes64, ...], msgspec.Meta(min_length=1, max_length=3)]
+
+
+PAY_SERVICE: PeerService[UnpaidCall, bytes] = PeerService(
+    "trade.pay", Form(UnpaidCall, ENVELOPE_BYTES_MAX), RAW, PAYER_TIMEOUT_S, logger=log.name
+)
+HAND_IN_SERVICE = PeerService("trade.hand-in", RAW, RAW, PAYER_TIMEOUT_S, logger=log.name)
+
+
+class Sending:
+    """Submits this member's calls, and signs as payer for other members."""
+
+    def __init__(self, context: MemberContext, book: StockStore, owed: OwedCalls) -> None:
+        """Sign with the keys of ``book``. ``owed`` signs recalls again until they are committed."""
+        self._context = context
+        self._owed = owed
+        self._book = book
+
+    @property
+    def now_s(self) -> int:
+        """This node's clock or the time of the last block, whichever is later, in seconds since 1970."""
+        return self._context.now_s()
+
+    @property
+    def not_after_s(self) -> int:
+        """When a call that is made now expires, in seconds since 1970."""
+        return self.now_s + LIFETIME_S
+
+    async def in_own_name(self, method: str, arguments: Value, note: Note | None = None) -> bytes:
+        """Submit a call that only the member's service key signs. Return its id.
+
+        Raises:
+            TradeError: this node rejects it.
+        """
+        if is_lasting(arguments):
+            assert note is None, "the id of a call changes when it is signed again"
+            signed = await self._owed.submit(arguments, self._context.custodian.service_seed)
+            if not isinstance(signed, Transaction):
+                raise TradeError(signed.code, signed.detail, signed.field)
+            return signed.id
+        body, envelope = self._context.custodian.sign(self.not_after_s, method, arguments)
+        if note is not None:
+            await note(transaction_id(body))
+        await self._submit_here(envelope)
+        return transaction_id(body)
+
+    async def as_holder(
+        self,
+        method: str,
+        arguments: Value,
+        keys: Sequence[bytes],
+        note: Note | None = None,
+        *,
+        paid_by: str | None = None,
+    ) -> bytes:
+        """Submit a call that the keys of the goods sign. Return its id.
+
+        Raises:
+            TradeError: this node rejects it, or the member ``paid_by`` has to pay and does not.
+        """
+        for payer in self._payers() if paid_by is None else [paid_by]:
+            unpaid = self._unpaid(method, arguments, keys, payer)
+            signature = await self._paid_by(payer, unpaid)
+            if signature is not None:
+                tx_id = transaction_id(unpaid.body)
+                if note is not None:
+                    await note(tx_id)
+                await self._submit_through(payer, encode_envelope(unpaid.body, (*unpaid.signatures, signature)), tx_id)
+                return tx_id
+        assert paid_by is not None, "the last payer is this member, which always signs"
+        raise TradeError("receiver.unreachable", f"the node of {paid_by} did not approve the shipment", "to")
+
+    def _payers(self) -> list[str]:
+        own = self._context.member
+        others = [name for name in MEMBER_NAMES.get(self._context.state) if name != own]
+        return [*SystemRandom().sample(others, min(PAYERS_ASKED_MAX, len(others))), own]
+
+    def _unpaid(self, method: str, arguments: Value, keys: Sequence[bytes], payer: str) -> UnpaidCall:
+        member = MEMBERS.get(self._context.state, payer)
+        assert member is not None, "the payer was taken from the members"
+        signers = (*keys, member.service_key)
+        nonce = random(NONCE_BYTES)
+        body = encode_body(self._context.custodian.chain_id, nonce, self.not_after_s, payer, signers, method, arguments)
+        return UnpaidCall(body, tuple(sign_body(body, self._book.seed_of(key)) for key in keys))
+
+    async def _paid_by(self, payer: str, unpaid: UnpaidCall) -> bytes | None:
+        """Return the payer's signature; None if it does not answer or refuses."""
+        if payer == self._context.member:
+            return sign_body(unpaid.body, self._context.custodian.service_seed)
+        member = MEMBERS.get(self._context.state, payer)
+        assert member is not None, "the payer was taken from the members"
+        try:
+            signature = await PAY_SERVICE.request(self._context.peers, payer, unpaid)
+            verify_signature(member.service_key, signing_preimage(unpaid.body), signature)
+        except (PeerUnreachableError, SignatureError) as error:
+            log.info("%s does not pay for a call: %s", payer, error)
+            return None
+        return signature
+
+    async def _submit_through(self, payer: str, envelope: bytes, tx_id: bytes) -> None:
+        """Ask the payer to submit a call. If it does not confirm, submit the same transaction here: it counts once."""
+        if payer == self._context.member or await HAND_IN_SERVICE.ask(self._context.peers, payer, envelope) != tx_id:
+            await self._submit_here(envelope)
+
+    async def _submit_here(self, envelope: bytes) -> None:
+        (answer,) = await self._context.submit((envelope,))
+        if not isinstance(answer, bytes) and answer.code != "tx.replayed":
+            raise TradeError(answer.code, answer.detail, answer.field)
+
+    @PAY_SERVICE.handler
+    async def on_pay_request(self, peer: str, unpaid: UnpaidCall) -> bytes:
+        """Sign as payer of a member's call about goods. Answer other requests with nothing."""
+        try:
+            signature = sign_body(unpaid.body, self._context.custodian.service_seed)
+            transaction = decode_transaction(encode_envelope(unpaid.body, (*unpaid.signatures, signature)))
+            transaction.verify_signatures()
+        except (DecodeError, SignatureError) as error:
+            log.warning("%s asked us to pay for what is no call: %s", peer, error)
+            return b""
+        if not self._is_about_goods(transaction):
+            log.warning("%s asked us to pay for a call that we do not pay for", peer)
+            return b""
+        return signature
+
+    def _is_about_goods(self, transaction: Transaction) -> bool:
+        """Check that our signature would only pay for a call, not authorise it: other keys must sign before us.
+
+        The payer of a return does authorise it. Attack: a holder gets our signature to sell recalled packs to others.
+        """
+        body, custodian, call = transaction.body, self._context.custodian, transaction.arguments
+        if isinstance(call, SendBack) and not self._book.is_own(call.receiver):
+            return False
+        return (
+            transaction.method.paid_by_other
+            and body.payer == custodian.member
+            and body.chain_id == custodian.chain_id
+            and len(body.signers) >= 2
+            and body.signers[-1] == custodian.service_key
+            and body.not_after_s <= self._context.wall_ms() // 1000 + LIFETIME_S_MAX
+        )
+
+    @HAND_IN_SERVICE.handler
+    async def on_hand_in_request(self, peer: str, payload: bytes) -> bytes:
+        """Submit a call that this member pays for. Answer with its id, or with nothing if it was rejected."""
+        if len(payload) > ENVELOPE_BYTES_MAX:
+            log.warning("%s asked us to hand in what is no call", peer)
+            return b""
+        (answer,) = await self._context.submit((payload,))
+        return answer if isinstance(answer, bytes) else b""
+
+
+class Settlement:
+    """Waits until the ledger has accepted submitted calls."""
+
+    def __init__(self, ledger: Ledger, commits: CommitFeed) -> None:
+        """Read only."""
+        self._ledger = ledger
+        self._commits = commits
+
+    async def wait_for(self, tx_id: bytes) -> None:
+        """Wait until the ledger has accepted a call.
+
+        Raises:
+            TradeError: the ledger refused it, or it is in no block in time.
+        """
+        if refused := await why_refused(self._ledger, self._commits, tx_id):
+            raise TradeError(*refused)

@@ -1,0 +1,378 @@
+"""The lists of serial numbers whose Merkle roots are on the ledger. With them, any node can tell if a pack exists.
+
+The lists are not secret among members, and a node can fetch all of them again.
+"""
+
+import logging
+import re
+import secrets
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from sqlite3 import Connection
+from threading import Lock
+from typing import Annotated, NamedTuple
+
+import msgspec
+import trio
+from msgspec import json
+from typing_extensions import override
+
+from caretrace.merkle import list_tree
+from caretrace.protocol.codec import Form, encode
+from caretrace.protocol.product import (
+    SERIES_UNITS_MAX,
+    ExposeSerial,
+    SerialNumber,
+    SerialPosition,
+    UnitsCommissioned,
+    product_id,
+)
+from caretrace.protocol.product_state import SERIES, LotEntry, SeriesEntry, holds
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import RAW, PeerService, or_empty
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.ledger.contracts.entries import MEMBER_NAMES, present_name
+from node.ledger.contracts.product import lot_of
+from storage.database import HistoryError
+from storage.sqlite import FileSchema
+
+log = logging.getLogger("caretrace.trade")
+
+
+# --- Storing the lists ------------------------------------------------------------------------------------------------
+
+
+LIST_BYTES_MAX = 1 << 20
+# Serial numbers in one row. Their hashes are computed for each path. Only one hash for each row is stored.
+NEIGHBOURS = 64
+SERIALS: Form[tuple[str, ...]] = Form(
+    Annotated[tuple[SerialNumber, ...], msgspec.Meta(min_length=1, max_length=SERIES_UNITS_MAX)], LIST_BYTES_MAX
+)
+# Not the strict SERIALS: lists were checked before they were stored.
+_decode = msgspec.msgpack.Decoder(tuple[str, ...]).decode
+_TABLES = """
+CREATE TABLE IF NOT EXISTS lists (series BLOB PRIMARY KEY, gtin TEXT, hashes BLOB) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS pieces (series BLOB, place INTEGER, serials BLOB, PRIMARY KEY (series, place)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS units (gtin TEXT, serial TEXT, series BLOB, number INTEGER,
+    PRIMARY KEY (gtin, serial, series, number)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS products (gtin TEXT PRIMARY KEY, height INTEGER) WITHOUT ROWID;
+"""
+_SCHEMA = FileSchema(_TABLES, migrations=[lambda file: file.execute("CREATE INDEX by_product ON lists (gtin)")])
+
+
+class Unit(NamedTuple):
+    """A unit as the ledger names it: by its series, and its number in the series."""
+
+    series: bytes
+    number: int
+
+
+class Double(NamedTuple):
+    """A serial number that two units of a product have."""
+
+    serial: str
+    first: Unit
+    second: Unit
+
+
+def placeholders(count: int) -> list[str]:
+    """Return a new list for packs without serial numbers. It is random, because each list must have its own root."""
+    start = f"!LOT!{secrets.token_hex(5)}"
+    return [f"{start}{number:05}" for number in range(count)]
+
+
+def is_placeholder(serial: str) -> bool:
+    """Tell whether a text of a list stands for a pack without a serial number. People never see such a text."""
+    return re.fullmatch(r"!LOT![0-9a-f]{10}[0-9]{5}", serial) is not None
+
+
+def root_of(serials: Sequence[str]) -> bytes:
+    """Return the Merkle root of a list, as it is on the ledger."""
+    return list_tree.root([list_tree.leaf_hash(serial.encode()) for serial in serials])
+
+
+class Serials:
+    """The lists that this node has."""
+
+    def __init__(self, path: Path) -> None:
+        """Open the file, or create it."""
+        self._file = _SCHEMA.open(path)
+        self._lock = Lock()
+        # A connection of its own, so that a lookup never waits until a long list is written. Consensus runs in the same
+        # event loop.
+        self._reading = _SCHEMA.open(path)
+        self._reading_lock = Lock()
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()
+        self._reading.close()
+
+    def keep(self, series: bytes, gtin: str, serials: Sequence[str]) -> list[Double]:
+        """Store a list whose root was checked. Return its serial numbers that other units have too."""
+        hashes = list_tree.levels([list_tree.leaf_hash(serial.encode()) for serial in serials])
+        kept = hashes[min(NEIGHBOURS.bit_length() - 1, len(hashes) - 1)]
+        numbers = {serial: number for number, serial in reversed(list(enumerate(serials)))}
+        # Sort the rows, because random serial numbers would otherwise be written all over the file.
+        rows = sorted((gtin, serial, series, number) for number, serial in enumerate(serials))
+        pieces = (
+            (series, place, encode(tuple(serials[place * NEIGHBOURS : (place + 1) * NEIGHBOURS])))
+            for place in range(-(-len(serials) // NEIGHBOURS))
+        )
+        with self._lock, self._file:
+            self._file.execute("INSERT OR IGNORE INTO lists VALUES (?, ?, ?)", (series, gtin, b"".join(kept)))
+            self._file.executemany("INSERT OR IGNORE INTO pieces VALUES (?, ?, ?)", pieces)
+            self._file.executemany("INSERT OR IGNORE INTO units VALUES (?, ?, ?, ?)", rows)
+            found = list(_units_with(self._file, gtin, numbers))
+        doubles = []
+        for serial, unit in found:
+            first = Unit(series, numbers[serial])
+            if unit.series != series:
+                doubles.append(Double(serial, unit, first))
+            elif unit != first:
+                doubles.append(Double(serial, first, unit))
+        return doubles
+
+    def has(self, series: bytes) -> bool:
+        """Return whether the list of a series is here."""
+        return self._one("SELECT 1 FROM lists WHERE series = ?", series) is not None
+
+    def series(self, gtin: str | None = None) -> list[bytes]:
+        """Return the series whose lists are here: all of them, or those of one product."""
+        query = "SELECT series FROM lists" if gtin is None else "SELECT series FROM lists WHERE gtin = :gtin"
+        with self._reading_lock:
+            return [row[0] for row in self._reading.execute(query, {"gtin": gtin})]
+
+    def serials_of(self, series: bytes) -> tuple[str, ...]:
+        """Return the serial numbers of a series, in order; an empty tuple if the list is not here."""
+        with self._reading_lock:
+            rows = self._reading.execute(
+                "SELECT serials FROM pieces WHERE series = ? ORDER BY place", (series,)
+            ).fetchall()
+        return tuple(serial for (piece,) in rows for serial in _decode(piece))
+
+    def serial_of(self, unit: Unit) -> str | None:
+        """Return the serial number or placeholder of a unit; None if its list is not here."""
+        place, number = divmod(unit.number, NEIGHBOURS)
+        piece = self._one("SELECT serials FROM pieces WHERE series = ? AND place = ?", unit.series, place)
+        return None if piece is None else _decode(piece[0])[number]
+
+    def printed(self, unit: Unit) -> str | None:
+        """Return the serial number on a unit's pack; None if it has none, or its list is not here."""
+        serial = self.serial_of(unit)
+        return None if serial is None or is_placeholder(serial) else serial
+
+    def find(self, gtin: str, serial: str) -> list[Unit]:
+        """Return the units that have a serial number: one at most, unless its maker gave it twice."""
+        with self._reading_lock:
+            rows = self._reading.execute(
+                "SELECT series, number FROM units WHERE gtin = ? AND serial = ?", (gtin, serial)
+            )
+            return [Unit(*row) for row in rows]
+
+    def in_any_case(self, gtin: str, serial: str) -> list[str]:
+        """Return the serial numbers of a product that differ from this one at most in the case of their letters."""
+        found = [""]
+        for place, sign in enumerate(serial, 1):
+            found = [start + letter for start in found for letter in dict.fromkeys((sign.lower(), sign.upper()))]
+            if sign.isalpha() or place == len(serial):
+                # Drop beginnings that no serial number has, so that there are never many.
+                found = [start for start in found if self._has_beginning(gtin, start)]
+        return [each for each in found if self.find(gtin, each)]
+
+    def _has_beginning(self, gtin: str, start: str) -> bool:
+        # "{" follows "z", which is the highest character that a serial number may contain.
+        query = "SELECT 1 FROM units WHERE gtin = ? AND serial >= ? AND serial < ? LIMIT 1"
+        return self._one(query, gtin, start, start + "{") is not None
+
+    def known(self, gtin: str, serials: Sequence[str]) -> list[tuple[str, Unit]]:
+        """Return those of these serial numbers that the lists here already contain, with their units."""
+        with self._reading_lock:
+            return list(_units_with(self._reading, gtin, serials))
+
+    def path(self, unit: Unit) -> tuple[bytes, ...]:
+        """Return the audit path from a unit's serial number to the root of its series, whose list must be here."""
+        place, number = divmod(unit.number, NEIGHBOURS)
+        with self._reading_lock:
+            ((hashes, piece),) = self._reading.execute(
+                "SELECT hashes, serials FROM lists NATURAL JOIN pieces WHERE series = ? AND place = ?",
+                (unit.series, place),
+            )
+        near = [list_tree.leaf_hash(serial.encode()) for serial in _decode(piece)]
+        above = [hashes[start : start + 32] for start in range(0, len(hashes), 32)]
+        return (*list_tree.inclusion_path(near, number), *list_tree.inclusion_path(above, place))
+
+    def known_until(self, gtin: str) -> int:
+        """Return the height up to which all lists of a product are here."""
+        row = self._one("SELECT height FROM products WHERE gtin = ?", gtin)
+        return 0 if row is None else int(row[0])
+
+    def products(self) -> list[str]:
+        """Return the products of which this node has or wants a list."""
+        with self._reading_lock:
+            return [row[0] for row in self._reading.execute("SELECT gtin FROM products UNION SELECT gtin FROM lists")]
+
+    def note_products(self, gtins: Iterable[str]) -> None:
+        """Note that this node wants the lists of some products."""
+        with self._lock, self._file:
+            self._file.executemany("INSERT OR IGNORE INTO products VALUES (?, 0)", [(gtin,) for gtin in gtins])
+
+    def note_known(self, gtin: str, height: int) -> None:
+        """Note that all lists of a product up to a height are here."""
+        with self._lock, self._file:
+            self._file.execute("INSERT OR REPLACE INTO products VALUES (?, ?)", (gtin, height))
+
+    def _one(self, query: str, *keys: bytes | str | int) -> tuple[bytes, ...] | None:
+        with self._reading_lock:
+            row: tuple[bytes, ...] | None = self._reading.execute(query, keys).fetchone()
+        return row
+
+
+def _units_with(file: Connection, gtin: str, serials: Iterable[str]) -> Iterator[tuple[str, Unit]]:
+    """Yield the units of a product that have one of these serial numbers."""
+    # One statement for all of them takes a tenth of the time.
+    asked = json.encode(sorted(serials)).decode()
+    rows = file.execute(
+        "SELECT units.serial, series, number FROM json_each(?) asked CROSS JOIN units"
+        " ON units.gtin = ? AND units.serial = asked.value",
+        (asked, gtin),
+    )
+    return ((serial, Unit(series, number)) for serial, series, number in rows)
+
+
+# --- Fetching the lists -----------------------------------------------------------------------------------------------
+
+
+LIST_SERVICE = PeerService("trade.list", RAW, or_empty(SERIALS), timeout_s=20.0, logger=log.name)
+REPORT_LIFETIME_S = 600
+COMMISSIONS_MAX = 1 << 30
+
+
+class Lists(Follower[str]):
+    """Fetches lists, sends them to other members, and reports serial numbers that were used twice.
+
+    A node asks the maker first, then the others. It accepts a list only if its Merkle root is the one on the ledger.
+    """
+
+    name = "serial_lists"
+    rescan_s = 3600.0  # After a start from a snapshot, older blocks arrive later.
+    ends_node = True
+
+    def __init__(self, context: MemberContext, serials: Serials) -> None:
+        """Store fetched lists in ``serials``."""
+        super().__init__(context)
+        self._serials = serials
+        self._learning = trio.Lock()
+
+    @LIST_SERVICE.handler
+    async def on_list_request(self, peer: str, series: bytes) -> tuple[str, ...] | None:
+        """Send a member the list of a series; nothing if this node does not have it."""
+        serials = await trio.to_thread.run_sync(self._serials.serials_of, series)
+        log.debug("gave %s %d serial numbers", peer, len(serials))
+        return serials or None
+
+    @override
+    def keys_in(self, block: CommittedBlock) -> list[str]:
+        """Return the GTINs of the products that have new packs."""
+        return [event.gtin for _, event in block.events("product.commission") if isinstance(event, UnitsCommissioned)]
+
+    @override
+    async def keys_due(self) -> list[str]:
+        """Return the known products that have unread calls in the stored blocks.
+
+        The state has no list of products. One that is new in a missed block is learned by its first delivery or scan.
+        """
+        return await trio.to_thread.run_sync(
+            lambda: [gtin for gtin in self._serials.products() if self._unread(gtin, limit=1)]
+        )
+
+    @override
+    async def work(self, keys: Sequence[str]) -> list[str]:
+        """Fetch the missing lists that the stored blocks name."""
+        await trio.to_thread.run_sync(self._serials.note_products, keys)
+        return [gtin for gtin in keys if not await self._fetch_unread(gtin)]
+
+    async def learn(self, gtin: str) -> bool:
+        """Fetch all missing lists of a product; False if nobody can send one of them now, or blocks are missing."""
+        try:
+            self._context.ledger.check_history(self._serials.known_until(gtin) + 1)
+        except HistoryError:
+            return False  # This node started from a snapshot, and now fetches the older blocks sooner.
+        return await self._fetch_unread(gtin)
+
+    def _has_blocks(self, gtin: str) -> bool:
+        return self._serials.known_until(gtin) + 1 >= self._context.ledger.history_from
+
+    def _unread(self, gtin: str, limit: int = COMMISSIONS_MAX) -> list[tuple[int, int]]:
+        first = max(self._serials.known_until(gtin) + 1, self._context.ledger.history_from)
+        return list(self._context.ledger.trail(product_id(gtin), from_height=first, limit=limit))
+
+    async def _fetch_unread(self, gtin: str) -> bool:
+        async with self._learning:
+            head, has_blocks, places = self._context.ledger.head.height, self._has_blocks(gtin), self._unread(gtin)
+            for event in [event for place in places for event in self._commissions(place)]:
+                if not self._serials.has(event.series) and not await self._fetch(event):
+                    return False
+            if places and has_blocks:
+                await trio.to_thread.run_sync(self._serials.note_known, gtin, head)
+            return True
+
+    def _commissions(self, place: tuple[int, int]) -> list[UnitsCommissioned]:
+        return [each for each in self._context.ledger.outcome(*place).events if isinstance(each, UnitsCommissioned)]
+
+    async def _fetch(self, event: UnitsCommissioned) -> bool:
+        series = SERIES.get(self._context.state, event.series)
+        if series is None:
+            return True  # Its maker has undone it since.
+        lot = lot_of(series, self._context.state)  # Its maker may undo or correct it while a member is asked.
+        others = [
+            name for name in MEMBER_NAMES.get(self._context.state) if name not in (event.member, self._context.member)
+        ]
+        for member in dict.fromkeys((present_name(event.member, self._context.state), *others)):
+            if member != self._context.member and await self._fetch_from(member, event.series, series, lot):
+                return True
+        log.warning("nobody gives the serial numbers of %s, lot %s", event.gtin, event.lot)
+        return False
+
+    async def learn_from(self, member: str, shipped: Iterable[bytes]) -> None:
+        """Fetch the missing lists of some series from the member that has shipped their packs.
+
+        This node may have been stopped before it had them, or may lack the blocks that commissioned them.
+        """
+        for each in shipped:
+            series = SERIES.get(self._context.state, each)
+            if series is None or self._serials.has(each):
+                continue
+            lot = lot_of(series, self._context.state)
+            if member == self._context.member or not await self._fetch_from(member, each, series, lot):
+                self.want(lot.gtin)
+
+    async def _fetch_from(self, member: str, series_id: bytes, series: SeriesEntry, lot: LotEntry) -> bool:
+        serials = await LIST_SERVICE.ask(self._context.peers, member, series_id)
+        if serials is None:
+            return False
+        if len(serials) != series.count or await trio.to_thread.run_sync(root_of, serials) != series.root:
+            log.warning("%s gave another list than was commissioned as lot %s of %s", member, lot.lot, lot.gtin)
+            return False
+        await self.keep(series_id, lot.gtin, serials)
+        return True
+
+    async def keep(self, series: bytes, gtin: str, serials: tuple[str, ...]) -> None:
+        """Store a list that was checked or made here, and report serial numbers that other lists have too."""
+        doubles = await trio.to_thread.run_sync(self._serials.keep, series, gtin, serials)
+        for double in doubles:
+            await self._report(double)
+
+    async def _report(self, double: Double) -> None:
+        units = (double.first, double.second)
+        # Ignore lists whose commission was refused or undone: their serial numbers are on no pack.
+        is_moot = any(SERIES.get(self._context.state, unit.series) is None for unit in units)
+        if is_moot or all(map(self._is_aside, units)):
+            return
+        first, second = (SerialPosition(*unit, self._serials.path(unit)) for unit in (double.first, double.second))
+        log.warning("a serial number was given twice; it is reported")
+        await self._context.send(ExposeSerial(double.serial, first, second), self._context.now_s() + REPORT_LIFETIME_S)
+
+    def _is_aside(self, unit: Unit) -> bool:
+        series = SERIES.get(self._context.state, unit.series)
+        return series is not None and holds(series.quarantined, unit.number)

@@ -1,0 +1,533 @@
+"""Tells whether a pack is genuine and may be given out, and where it came from.
+
+``Verification`` collects the ``Facts`` about a pack, and proves what the ledger says. ``answer_to`` turns these facts
+into a verdict. ``Trace`` follows a pack back to its maker.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Literal, NamedTuple
+
+import trio
+
+from caretrace.answers.product import CustodyStep, PackStep, PackVerdict
+from caretrace.protocol import gs1
+from caretrace.protocol.codec import encode
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.product import (
+    Goods,
+    GoodsPacked,
+    GoodsShipped,
+    GoodsUnpacked,
+    ShipmentAnswered,
+    ShipmentSplit,
+    UnitDispensed,
+    UnitScanned,
+    UnitsCommissioned,
+    UnitsRestored,
+    UnitTakenBack,
+    lot_id,
+    unit_id,
+)
+from caretrace.protocol.product_state import (
+    COMPANY_PREFIXES,
+    HOLDINGS,
+    LOTS,
+    PRODUCT_PROOF_VERSION,
+    SERIES,
+    UNITS,
+    ProductProof,
+    holds,
+)
+from caretrace.protocol.receipt import STATE_RECEIPT_VERSION, StateReceipt
+from caretrace.protocol.transaction import decode_transaction
+from node.hospital.supply_chain.inventory import Quarantines
+from node.hospital.supply_chain.lot_stock import LotStock
+from node.hospital.supply_chain.serials import Lists, Serials, Unit
+from node.hospital.supply_chain.stock import Pack, Stock, StockStore, TradeError
+from node.ledger.contracts.product import UNDO_DAYS
+from node.ledger.views.product import UnitVerdict, show_verdict
+from node.ledger.views.rendering import show_id, show_time_ms
+from storage.ledger import Ledger
+
+# --- From facts to a verdict ------------------------------------------------------------------------------------------
+# A pure function decides what to say about one pack, here and now: the first line of a table that fits the facts.
+#
+# Two rules keep the table short. Good news must be certain and fresh: a pack is green only with an exact reading, on a
+# node that follows the network, and if the pack is here. Bad news may be old or guessed: a recall never ends.
+
+
+CLOCK_BEHIND_S_MAX = 120
+
+Reading = Literal["exact", "guessed", "unclear", "other", "none"]
+"""How certain the text of the code is.
+
+``exact``: at most invisible separators were missing. ``guessed``: letters or signs were changed, such as by Caps Lock.
+``unclear``: several packs are possible. ``other``: a valid barcode that names no pack. ``none``: no barcode.
+"""
+Standing = Literal["in-use", "copied", "recalled", "illegitimate", "ended", "quarantined", "dispensed"]
+Place = Literal["here", "packed", "arriving", "sent", "elsewhere"]
+"""Where the ledger has the pack, seen from this member. ``packed``: here, in a closed container."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    """Everything that the answer depends on. Without arguments, they describe a node that cannot say anything."""
+
+    reading: Reading = "exact"
+    in_hand: bool = True
+    """Whether somebody at this member has the pack in hand. Partners and patients only ask about a number."""
+    now_s: int = 0
+    block_s: int = 0
+    block_age_s_max: int = 0
+    is_connected: bool = False
+    is_covered: bool = True
+    """Whether a member makes the product."""
+    is_known: bool = False
+    is_lot: bool = True
+    is_expiry: bool = True
+    standing: Standing = "in-use"
+    expiry_s: int = 0
+    place: Place = "elsewhere"
+    given_here_s: int | None = None
+    """When this member dispensed the pack, if it did."""
+    lacks_serial: bool = False
+    """Whether only the lot was named, although its packs have serial numbers."""
+    is_partly_recalled: bool = False
+    """Whether only the lot was named, and some of its packs are recalled."""
+
+    @property
+    def is_fresh(self) -> bool:
+        """Whether this node knows what the network knows. A clock that is behind the last block proves nothing."""
+        return self.is_connected and -CLOCK_BEHIND_S_MAX <= self.now_s - self.block_s <= self.block_age_s_max
+
+    @property
+    def latest_s(self) -> int:
+        """The time of this node's clock or of its last block, whichever is later."""
+        return max(self.now_s, self.block_s)
+
+    @property
+    def is_undoable(self) -> bool:
+        """Whether this member dispensed the pack, and can still undo that."""
+        return self.given_here_s is not None and self.latest_s - self.given_here_s <= UNDO_DAYS * 86_400
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """One line of the table. ``failure`` and ``information`` are the words of GS1's verification messages."""
+
+    code: str
+    colour: Literal["green", "amber", "red"]
+    failure: str | None = None
+    information: str | None = None
+
+
+_NO_MATCH, _NO_SALE, _NO_REASON = "No_match_GTIN_Serial", "Not_for_re-distribution", "No_reason_provided"
+_CANNOT_SAY = Answer("cannot-say", "amber", _NO_REASON)
+_SCAN_AGAIN = Answer("scan-again", "amber", _NO_REASON)
+_TABLE: tuple[tuple[Callable[[Facts], bool], Answer], ...] = (
+    # What the code says.
+    (lambda f: f.reading == "none", Answer("no-code", "amber", _NO_REASON)),
+    (lambda f: f.reading == "other", Answer("other-code", "amber", _NO_REASON)),
+    (lambda f: f.reading == "unclear", _SCAN_AGAIN),
+    # Whether the ledger has such a pack.
+    (lambda f: not f.is_covered, Answer("not-covered", "amber", _NO_MATCH)),
+    (lambda f: not f.is_known and not f.is_fresh, _CANNOT_SAY),
+    (lambda f: not f.is_known, Answer("unknown", "red", _NO_MATCH)),
+    (lambda f: not f.is_lot and not f.is_expiry, Answer("wrong-lot", "red", f"{_NO_MATCH}_Lot_Expiry")),
+    (lambda f: not f.is_lot, Answer("wrong-lot", "red", f"{_NO_MATCH}_Lot")),
+    (lambda f: not f.is_expiry, Answer("wrong-expiry", "red", f"{_NO_MATCH}_Expiry")),
+    # Bad news counts even if it is old. For GS1, recalled and expired packs are still verified.
+    (lambda f: f.standing == "copied", Answer("copied", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.standing == "recalled", Answer("recalled", "red", None, "Recalled")),
+    (lambda f: f.standing == "illegitimate", Answer("illegitimate", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.standing == "ended", Answer("ended", "red", _NO_SALE)),
+    (lambda f: f.standing == "quarantined", Answer("quarantined", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.standing == "dispensed" and f.in_hand and f.is_undoable, Answer("given-here", "amber", _NO_SALE)),
+    (lambda f: f.standing == "dispensed", Answer("dispensed", "red", _NO_SALE)),
+    (lambda f: f.expiry_s < f.latest_s, Answer("expired", "red", None, "Expired")),
+    (lambda f: f.is_partly_recalled, Answer("partly-recalled", "amber", _NO_REASON)),
+    (lambda f: not f.is_fresh, _CANNOT_SAY),
+    (lambda f: f.lacks_serial, Answer("serial-needed", "amber", _NO_REASON)),
+    # The number is genuine. Is this the pack that belongs to it?
+    (lambda f: f.in_hand and f.place == "sent", Answer("sent", "red", _NO_SALE)),
+    (lambda f: f.in_hand and f.place == "elsewhere", Answer("not-here", "red", _NO_SALE, "Suspect")),
+    (lambda f: f.reading == "guessed", _SCAN_AGAIN),
+    (lambda f: not f.in_hand, Answer("number-genuine", "green")),
+    (lambda f: f.place == "arriving", Answer("arriving", "green")),
+    (lambda f: f.place == "packed", Answer("packed", "green")),
+    (lambda _: True, Answer("genuine", "green")),
+)
+
+
+def answer_to(facts: Facts) -> Answer:
+    """Return the first line of the table that fits."""
+    return next(answer for fits, answer in _TABLE if fits(facts))
+
+
+def may_give_unchecked(facts: Facts) -> bool:
+    """Tell whether a pack would be genuine and here if this node were not cut off."""
+    fresh = replace(facts, is_connected=True, now_s=facts.latest_s, block_s=facts.latest_s)
+    return not facts.is_fresh and answer_to(fresh).code == "genuine"
+
+
+# --- Collecting the facts, and proving them ---------------------------------------------------------------------------
+
+
+LEARN_TIMEOUT_S = 5.0
+_LISTS_MISSING = "the lists of this product's serial numbers are not all here yet"
+_STANDINGS: dict[str, Standing] = {
+    "genuine": "in-use",
+    "duplicate-scan": "copied",
+    "recalled": "recalled",
+    "quarantined": "quarantined",
+    "dispensed": "dispensed",
+}
+
+
+def is_made_here(state: StateReader, gtin: str) -> bool:
+    """Return whether a member of the network makes products with this GTIN."""
+    return any(gs1.is_of_company(gtin, each.prefix) for each in COMPANY_PREFIXES.get(state))
+
+
+class Verification:
+    """Tells whether a pack is genuine. Any node can answer, with a proof that anyone can check."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        book: StockStore,
+        serials: Serials,
+        lists: Lists,
+        stock: Stock,
+        lots: LotStock,
+        cases: Quarantines,
+    ) -> None:
+        """Look up serial numbers in ``serials``; ``lists`` fetches missing lists."""
+        self._ledger = ledger
+        self._serials = serials
+        self._lists = lists
+        self._stock = stock
+        self._book = book
+        self._lots = lots
+        self._cases = cases
+
+    async def facts(self, pack: Pack, asked: Facts) -> Facts:
+        """Add what the ledger and the book know of a pack to the facts about the question and this node.
+
+        Raises:
+            TradeError: some lists of this product's serial numbers are missing here, so the answer is not known.
+            Gs1Error: the expiry date on the pack is not a date.
+        """
+        # Packs stay on the ledger when their maker loses its company prefix.
+        is_covered = is_made_here(self._ledger.state, pack.gtin)
+        found = await self._find(pack) if is_covered else self._stock.commissioned(pack)
+        state = self._ledger.state
+        asked = replace(asked, block_s=self._ledger.head.header.time_ms // 1000)
+        if not found:
+            return replace(asked, is_covered=is_covered)
+        unit, shown = self._of_lot(pack, found, 0)  # Nothing has expired at time 0. The table compares the times.
+        standing = "ended" if shown.reason == "decommissioned" else _STANDINGS[shown.verdict]
+        if standing == "quarantined" and self._cases.is_illegitimate(unit):
+            standing = "illegitimate"
+        given, expiry_s = UNITS.get(state, unit_id(*unit)).dispensed, self._expiry_s(unit)
+        given_s = given.time_ms // 1000 if given is not None and self._book.is_own(given.holder) else None
+        if unreported := self._book.unreported(unit):
+            given_s, standing = unreported[0].time_s, "dispensed" if standing == "in-use" else standing
+        return replace(
+            asked,
+            is_known=True,
+            is_lot=pack.lot in (None, shown.lot),
+            is_expiry=pack.expiry is None or gs1.is_expiry(pack.expiry, expiry_s),
+            standing=standing,
+            expiry_s=expiry_s,
+            place=self._place(unit),
+            given_here_s=given_s,
+        )
+
+    async def lot_facts(self, gtin: str, lot: str, expiry: str | None, asked: Facts) -> Facts:
+        """Return the facts about a pack of which only the lot is known. It raises the same errors as ``facts``."""
+        is_complete = False
+        with trio.move_on_after(LEARN_TIMEOUT_S):
+            is_complete = await self._lists.learn(gtin)
+        state = self._ledger.state
+        asked = replace(asked, block_s=self._ledger.head.header.time_ms // 1000)
+        entry = LOTS.get(state, lot_id(gtin, lot))
+        if entry is None:
+            return replace(asked, is_covered=is_made_here(state, gtin))
+        is_expiry = expiry is None or gs1.is_expiry(expiry, entry.expiry_s)
+        known = replace(asked, is_known=True, is_expiry=is_expiry, expiry_s=entry.expiry_s)
+        if entry.level is not None:
+            return replace(known, standing="recalled")
+        if not is_complete:
+            raise TradeError("product.lists_missing", _LISTS_MISSING, "gtin")
+        has_serials, is_partly_recalled = self._lots.has_serials(gtin, lot), self._lots.is_partly_recalled(gtin, lot)
+        if is_partly_recalled and not has_serials:
+            return replace(known, standing="recalled")  # This pack may be one of them.
+        place = self._lots.place(gtin, lot)
+        return replace(known, place=place, lacks_serial=has_serials, is_partly_recalled=is_partly_recalled)
+
+    def lot_proof(self, gtin: str, lot: str) -> bytes:
+        """Return the receipt of a lot's entry in the state."""
+        return self._receipt(LOTS.key(lot_id(gtin, lot)))
+
+    def _place(self, unit: Unit) -> Place:
+        if held := self._stock.find(unit):
+            return "packed" if held.entry.is_closed or self._stock.closed_around(held.entry) else "here"
+        if self._stock.find(unit, arriving=True):
+            return "arriving"
+        return "sent" if self._stock.find(unit, leaving=True) else "elsewhere"
+
+    def _of_lot(self, pack: Pack, found: list[Unit], time_s: int) -> tuple[Unit, UnitVerdict]:
+        """Return the unit of the pack's lot, or else the first one, with the ledger's verdict on it."""
+        verdicts = [(unit, show_verdict(self._ledger.state, *unit, time_s)) for unit in found]
+        return next((each for each in verdicts if pack.lot in (None, each[1].lot)), verdicts[0])
+
+    async def judge(self, pack: Pack, *, with_proof: bool = True) -> PackVerdict:
+        """Return what the ledger says of a pack's number, wherever the pack is, and the proof.
+
+        Raises:
+            TradeError: some lists of this product's serial numbers are missing here, so the answer is not known.
+            Gs1Error: the expiry date on the pack is not a date.
+        """
+        found = await self._find(pack)
+        if not found:
+            return PackVerdict(
+                gtin=pack.gtin,
+                serial=pack.serial,
+                verdict="unknown",
+                reason="never-commissioned",
+                lot=pack.lot,
+                expiry=None,
+            )
+        unit, known = self._of_lot(pack, found, self._ledger.head.header.time_ms // 1000)
+        shown = PackVerdict(
+            gtin=pack.gtin,
+            serial=pack.serial,
+            verdict=known.verdict,
+            reason=known.reason,
+            lot=known.lot,
+            expiry=known.expiry,
+            maker=known.maker,
+        )
+        if pack.lot not in (None, known.lot):
+            shown.verdict, shown.reason = "wrong-lot", "another-lot"
+        elif pack.expiry is not None and not gs1.is_expiry(pack.expiry, self._expiry_s(unit)):
+            shown.verdict, shown.reason = "wrong-expiry", "another-expiry"
+        if with_proof:
+            shown.proof = self.proof(pack, unit).hex()
+        return shown
+
+    def _expiry_s(self, unit: Unit) -> int:
+        _, lot = self._stock.series_and_lot(unit.series)
+        return lot.expiry_s
+
+    async def _find(self, pack: Pack) -> list[Unit]:
+        found = self._stock.commissioned(pack)
+        if found:
+            return found
+        is_known = False
+        with trio.move_on_after(LEARN_TIMEOUT_S):
+            is_known = await self._lists.learn(pack.gtin)
+        found = self._stock.commissioned(pack)
+        if not found and not is_known:
+            raise TradeError("product.lists_missing", _LISTS_MISSING, "gtin")
+        return found
+
+    def proof(self, pack: Pack, unit: Unit) -> bytes:
+        """Return the proof of a pack's status. It includes the pack's container if this member has the pack."""
+        series = SERIES.get(self._ledger.state, unit.series)
+        assert series is not None, "only units on the ledger are proven"
+        held = self._stock.find(unit)
+        proof = ProductProof(
+            version=PRODUCT_PROOF_VERSION,
+            gtin=pack.gtin,
+            serial=pack.serial,
+            number=unit.number,
+            path=self._serials.path(unit),
+            lot=self._receipt(LOTS.key(series.lot)),
+            series=self._receipt(SERIES.key(unit.series)),
+            unit=self._receipt(UNITS.key(unit_id(*unit))),
+            holding=None if held is None else self._receipt(HOLDINGS.key(held.holding)),
+        )
+        return encode(proof)
+
+    def _receipt(self, key: bytes) -> bytes:
+        value, proof, head = self._ledger.prove(key)
+        assert head.certificate is not None, "units are commissioned above height 0"
+        return encode(
+            StateReceipt(
+                version=STATE_RECEIPT_VERSION,
+                key=key,
+                value=value,
+                proof=proof,
+                result=head.result,
+                header=head.header,
+                certificate=head.certificate,
+            )
+        )
+
+
+# --- Following a pack back to its maker -------------------------------------------------------------------------------
+
+
+TRACED_EVENTS_MAX = 10_000
+_END = (1 << 62, 0)
+_Position = tuple[int, int]
+_ShipmentAnswer = ShipmentAnswered | ShipmentSplit
+
+
+class _Step(NamedTuple):
+    """An event in the history of a pack, and its place on the ledger (height and index)."""
+
+    place: _Position
+    event: Any
+
+
+def custody_of(history: Iterable[PackStep]) -> list[CustodyStep]:
+    """Return who had a pack with this history. Shipments that came back changed nothing."""
+    steps: list[CustodyStep] = []
+    for each in history:
+        if each.action == "commissioned":
+            steps.append(CustodyStep(member=each.member or None, action="made", time=each.time))
+        elif each.action == "shipped" and not each.came_back:
+            steps.append(CustodyStep(member=each.to or None, action="on-its-way", time=each.time))
+        elif each.action == "received" and steps[-1].action == "on-its-way":
+            steps[-1].action, steps[-1].time = "received", each.time
+    return steps
+
+
+class Trace:
+    """Follows one pack back to its maker, using the ledger's trails and the names in this member's book.
+
+    A holding never gains goods after it was created. So the call that created it also put the pack into it, and names
+    the holding where the pack was before. Only closed containers and unanswered shipments move from place to place.
+    """
+
+    def __init__(self, ledger: Ledger, book: StockStore, stock: Stock) -> None:
+        """Read events from the ledger, and names from the book."""
+        self._ledger = ledger
+        self._book = book
+        self._stock = stock
+
+    def of(self, unit: Unit) -> list[PackStep]:
+        """Return what happened to a pack that this member has or has dispensed, oldest first.
+
+        Raises:
+            TradeError: another member has it, and only that member knows its history.
+            HistoryError: this node is still fetching the blocks that are needed.
+        """
+        steps = {step.place: step for step in self._own(unit)}
+        for step in self._way(unit):
+            steps[step.place] = step
+        way = [steps[place] for place in sorted(steps)]
+        answers: dict[bytes, _ShipmentAnswer] = {
+            step.event.holding: step.event for step in way if isinstance(step.event, ShipmentAnswered)
+        }
+        splits = (step.event for step in way if isinstance(step.event, ShipmentSplit))
+        answers |= {event.sources[0]: event for event in splits}
+        return [self._shown(step, answers) for step in way]
+
+    def _own(self, unit: Unit) -> Iterator[_Step]:
+        """Yield the events about this single unit."""
+        for place in self._ledger.trail(unit_id(*unit), limit=TRACED_EVENTS_MAX):
+            yield from self._steps(place)
+
+    def _way(self, unit: Unit) -> Iterator[_Step]:
+        holding, end = self._last(unit)
+        while True:
+            made = next(self._trail(holding))
+            yield from self._moves(holding, made, end)
+            yield made
+            end = made.place
+            if isinstance(made.event, UnitsCommissioned):
+                return
+            if isinstance(made.event, UnitsRestored) and made.event.sources:
+                (holding,) = made.event.sources
+            elif isinstance(made.event, UnitTakenBack | UnitsRestored):
+                before = [
+                    step for step in self._own(unit) if isinstance(step.event, UnitDispensed) and step.place < end
+                ]
+                holding, end = before[-1].event.holding, before[-1].place
+            else:
+                goods = self._goods(made.place)
+                holding = next(
+                    part.holding for part in goods.parts if part.series == unit.series and holds(part.runs, unit.number)
+                )
+
+    def _last(self, unit: Unit) -> tuple[bytes, _Position]:
+        held = self._stock.find(unit, arriving=True, leaving=True)
+        if held is not None:
+            return held.holding, _END
+        dispensed = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed
+        if dispensed is None or not self._book.is_own(dispensed.holder):
+            raise TradeError("product.not_holder", "only the member that has the unit knows its history", "serial")
+        place = self._ledger.locate(dispensed.transaction)
+        assert place is not None, "a transaction that the state names is in a block"
+        return next(self._steps(place)).event.holding, place
+
+    def _moves(self, holding: bytes, made: _Step, end: _Position) -> Iterator[_Step]:
+        """Yield how a holding moved, alone or inside others, from its creation until ``end``."""
+        if not isinstance(made.event, GoodsPacked):
+            answers = (step for step in self._trail(holding) if isinstance(step.event, ShipmentAnswered))
+            after = next((step for step in answers if step.place > made.place), None)
+            if after is not None and after.place < end:
+                yield after
+            return
+        outer: _Step | None = None
+        for step in self._trail(holding):
+            if not made.place < step.place < end:
+                continue
+            if outer is not None:
+                yield from self._moves(outer.event.holding, outer, step.place)
+            yield step
+            outer = step if isinstance(step.event, GoodsPacked | GoodsShipped | ShipmentSplit) else None
+            if isinstance(step.event, GoodsUnpacked):
+                return
+        if outer is not None:
+            yield from self._moves(outer.event.holding, outer, end)
+
+    def _trail(self, holding: bytes) -> Iterator[_Step]:
+        for place in self._ledger.trail(holding, limit=TRACED_EVENTS_MAX):
+            yield from self._steps(place)
+
+    def _steps(self, place: _Position) -> Iterator[_Step]:
+        outcome = self._ledger.outcome(*place)
+        if outcome.code == "ok":
+            yield _Step(place, outcome.events[0])
+
+    def _goods(self, place: _Position) -> Goods:
+        height, index = place
+        goods = decode_transaction(self._ledger.block(height).envelopes[index]).arguments.goods
+        assert isinstance(goods, Goods), "only packing, shipping and splitting create holdings from others"
+        return goods
+
+    def _shown(self, step: _Step, answers: Mapping[bytes, _ShipmentAnswer]) -> PackStep:
+        height, index = step.place
+        shown = PackStep(
+            time=show_time_ms(self._ledger.header(height).time_ms),
+            action=str(step.event.__struct_config__.tag).partition(".")[2],
+            holding=show_id("holding", getattr(step.event, "holding", None)),
+            transaction=self._ledger.outcome(height, index).id.hex(),
+            height=height,
+        )
+        if isinstance(step.event, UnitsCommissioned | UnitScanned):
+            shown.member = step.event.member
+        if isinstance(step.event, ShipmentAnswered):
+            shown.action = "received" if step.event.accepted else "refused"
+        if isinstance(step.event, ShipmentSplit):
+            shown.action = "received" if step.event.accepted else "cancelled"
+        holding = getattr(step.event, "holding", None)
+        if holding is not None and (sscc := self._book.label_of(holding)) is not None:
+            shown.sscc = sscc
+        if isinstance(step.event, GoodsShipped):
+            shown.came_back = self._came_back(step.event, answers.get(step.event.holding))
+            if (terms := self._book.terms_of(step.event.holding)) is not None:
+                parties = terms.parties
+                shown.from_, shown.to, shown.documents = parties.sender, parties.receiver, list(parties.documents)
+        return shown
+
+    def _came_back(self, shipped: GoodsShipped, answer: _ShipmentAnswer | None) -> bool:
+        if answer is None:
+            return shipped.until_ms < self._ledger.head.header.time_ms
+        return not answer.accepted

@@ -1,0 +1,299 @@
+"""Notices that a file of a home is missing, or that a new file or an old copy has taken its place.
+
+A node creates most files on first use, so a lost one would look like one that was never needed. The inventory lists
+each file with a mark that a copy from a backup has too, and a new file has not. The mark of some files has
+a number that only grows. All calls block on the disk.
+"""
+
+import logging
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from hashlib import sha256
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from caretrace.keys.keyfile import KeyFileDamagedError, KeyFileError, load_key_file
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.genesis import GenesisError, load_file
+from caretrace.protocol.ids import IdKind
+from node.config import Config, Home
+from node.hospital.vault.folder import PART
+from node.hospital.vault.mounts import mounts_of
+from storage.sqlite import damage_of, identity_of, number_in
+
+log = logging.getLogger("caretrace.custody")
+
+MISSING, ACCEPTED = "missing-files.txt", "lost-files.txt"
+"""The node lists its losses in the first file. The operator copies those that are final to the second."""
+MISSING_RECORDS, LOST_RECORDS = "missing-records.txt", "lost-records.txt"
+"""The same for records."""
+_LIST = "inventory.json"
+_SET_BACK = "was replaced by an old copy, or was cut"
+_OLD = "old:"
+"""Begins the listed mark of a file that was set back. Otherwise it would look good once it has grown again."""
+_LENGTH = "@"
+"""Comes before the length of a file of lines. They are counted again only when that changes."""
+
+
+class FileKind(NamedTuple):
+    """Files of one kind, by a pattern for their usual paths in a home.
+
+    Attributes:
+        content: what they hold, in words.
+        form: a ``fixed`` file never changes, a ``plain`` one may, and one of ``lines`` never loses a line.
+        returns: whether the node makes such a file again without a backup. Then only damage needs the operator.
+        growth: a query for a number that never falls, by which an old copy of a database is noticed.
+        is_intact: checks the content of a file that is no database.
+    """
+
+    pattern: str
+    content: str
+    form: Literal["database", "fixed", "plain", "lines"] = "database"
+    returns: bool = False
+    growth: str = ""
+    is_intact: Callable[[Path], bool] = lambda _: True
+
+
+def _is_key_file(path: Path) -> bool:
+    try:
+        load_key_file(path)
+    except KeyFileError as error:
+        return not isinstance(error, KeyFileDamagedError)
+    return True
+
+
+def _is_private_key(path: Path) -> bool:
+    # Imported late: most homes have no such key.
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    try:
+        load_pem_private_key(path.read_bytes(), None)
+    except (TypeError, ValueError, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _is_genesis(path: Path) -> bool:
+    try:
+        load_file(path.read_bytes())
+    except GenesisError:
+        return False
+    return True
+
+
+KINDS = (
+    FileKind("trade/book.db", "the keys and the stock of this hospital's goods", growth="SELECT count(*) FROM keys"),
+    FileKind("trade/events.db", "EPCIS events", growth="SELECT max(number) FROM events"),
+    FileKind("trade/serials.db", "serial numbers", returns=True),
+    FileKind(
+        "own_log/people.db",
+        "the key and the index of the access log",
+        growth="SELECT value + 1 FROM notes WHERE name = 'settled'",
+    ),
+    FileKind("own_log/[0-9][0-9][0-9][0-9]-[0-9][0-9].db", "a month of the access log"),
+    FileKind("mail.db", "patients' e-mail addresses", growth="SELECT seq FROM sqlite_sequence WHERE name = 'notes'"),
+    FileKind("key_boxes.db", "the index of patients' sealed keys", returns=True),
+    FileKind("tombstones.db", "the notes of forgotten patients", returns=True),
+    FileKind("genesis.json", "the founding of the network", "plain", is_intact=_is_genesis),
+    FileKind("keys/node.key", "the keys that the node needs to start", "plain", is_intact=_is_key_file),
+    FileKind("keys/retired-*.key", "the key of earlier records", "plain", is_intact=_is_key_file),
+    FileKind("keys/source.pem", "the key for the EHR", "plain", is_intact=_is_private_key),
+    FileKind("keys/source-es384.pem", "the second key for the EHR", "plain", is_intact=_is_private_key),
+    FileKind("logins/" + "[0-9a-f]" * 64, "the keys of a member of staff", "fixed"),
+    FileKind("staff/*", "a member's list of staff", "plain"),
+    FileKind("logins/*.jsonl", "a month of proofs of logins", "lines"),
+    FileKind("logins/searches-*.sealed", "a day's searches for patients", "lines"),
+)
+"""The files that are neither the ledger nor the store nor the vault. Those three have checks of their own."""
+
+
+class Loss(NamedTuple):
+    """Something that a home has lost: its line in the lists, what has happened, and what the operator can do."""
+
+    line: str
+    what: str
+    do: str
+
+
+def kind_of_file(name: str) -> FileKind | None:
+    """Return the kind of a file, by its usual path in a home."""
+    return next((kind for kind in KINDS if fnmatchcase(name, kind.pattern)), None)
+
+
+def restore_advice(name: str) -> str:
+    """Say how to put one file back."""
+    return f"stop the node, and type: caretrace restore FOLDER --key KEY --file {name}"
+
+
+class Inventory:
+    """The files of one home. Only its node may call ``update``."""
+
+    def __init__(self, home: Home, config: Config) -> None:
+        """Read the list. Without one, as after a restoration, the files that are there now count."""
+        self._home = home
+        self._config = config
+        self._trade = mounts_of(home, config)["trade"]
+        self._marks_by_state: dict[str, tuple[tuple[int, ...], str]] = {}
+        self._listed: dict[str, str] = {}
+        try:
+            self._listed = msgspec.json.decode((home.path / _LIST).read_bytes(), type=dict[str, str])
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            log.warning("%s cannot be read, and is written again: %s", home.path / _LIST, error)
+
+    def path_of(self, name: str) -> Path:
+        """Return where a file is in this home."""
+        return self._trade.path / name.removeprefix("trade/") if name.startswith("trade/") else self._home.path / name
+
+    def files(self) -> Iterator[tuple[str, FileKind]]:
+        """Yield the files that exist, each with its kind."""
+        for kind in KINDS:
+            folder, path = kind.pattern.rpartition("/")[0], self.path_of(kind.pattern)
+            names = (each.name for each in path.parent.glob(path.name) if not each.name.endswith(PART))
+            yield from ((f"{folder}/{name}".lstrip("/"), kind) for name in names if not name.startswith("."))
+
+    def lost(self, now_month: str) -> dict[str, Loss]:
+        """Return the listed files that are gone or replaced, by name, except those whose loss is accepted."""
+        accepted, found = self.accepted(), {}
+        for name, listed in self._listed.items():
+            kind = kind_of_file(name)
+            if kind is None or self._is_expired(name, now_month) or (name.startswith("trade/") and self._trade.problem):
+                continue
+            line, state = f"{name} {listed.removeprefix(_OLD)}", _difference(listed, self._mark(name, kind))
+            if state and line not in accepted:
+                found[name] = Loss(line, f"{name} {state}; it held {kind.content}", restore_advice(name))
+        return found
+
+    def update(self, now_month: str) -> dict[str, Loss]:
+        """Add new files to the list, and drop expired ones and accepted losses. Return ``lost``."""
+        lost = self.lost(now_month)
+        kept = (name for name in self._listed if name in lost or self._is_unknown(name))
+        listed = {name: mark for name, kind in self.files() if not kind.returns and (mark := self._mark(name, kind))}
+        listed |= {name: self._listed[name] for name in kept}
+        listed |= {name: _OLD + listed[name].removeprefix(_OLD) for name in lost if _SET_BACK in lost[name].what}
+        # Readiness names a disk that takes no writes. The next round tries again.
+        with suppress(OSError):
+            self._save(listed)
+        return lost
+
+    def forget(self, name: str) -> None:
+        """Drop a file from the list, because the operator has put an older copy back. Its node must be stopped."""
+        self._save({each: mark for each, mark in self._listed.items() if each != name})
+
+    def _save(self, listed: dict[str, str]) -> None:
+        if listed != self._listed:
+            write_private(self._home.path / _LIST, msgspec.json.encode(listed), replace=True)
+            self._listed = listed
+
+    def damaged(self, names: Iterable[str] | None = None) -> dict[str, Loss]:
+        """Read all databases and keys completely, or some of them. Return the damaged ones by name."""
+        found = {}
+        for name, kind in self.files():
+            if (names is None or name in names) and (why := self._damage_of(name, kind)):
+                again = "stop the node, and remove the file; the node makes it again"
+                what = f"{name} is damaged ({why}); it holds {kind.content}"
+                found[name] = Loss("", what, again if kind.returns else restore_advice(name))
+        return found
+
+    def accepted(self) -> set[str]:
+        """Return the lines that the operator has listed as lost for good."""
+        try:
+            text = (self._home.path / ACCEPTED).read_text("utf-8-sig", errors="replace")
+        except OSError:
+            return set()
+        return {" ".join(line.split()) for line in text.splitlines()} - {""}
+
+    def publish(self, losses: Iterable[Loss]) -> None:
+        """Write the list from which the operator copies final losses."""
+        path, lines = self._home.path / MISSING, "".join(f"{each.line}\n" for each in losses if each.line).encode()
+        with suppress(OSError):
+            if not lines:
+                path.unlink(missing_ok=True)
+            elif not path.exists() or path.read_bytes() != lines:
+                write_private(path, lines, replace=True)
+
+    def _is_expired(self, name: str, now_month: str) -> bool:
+        first_kept = f"own_log/{int(now_month[:4]) - self._config.log_years:04}{now_month[4:7]}"
+        return "own_log/" < name < first_kept
+
+    def _is_unknown(self, name: str) -> bool:
+        """Tell whether a listed file cannot be looked at now, or is of a kind that only a newer release knows."""
+        kind = kind_of_file(name)
+        return not kind or self._mark(name, kind) is None or bool(name.startswith("trade/") and self._trade.problem)
+
+    def _mark(self, name: str, kind: FileKind) -> str | None:
+        """Return the mark of a file; empty if it is missing or empty, and None if it cannot be read now."""
+        path = self.path_of(name)
+        try:
+            found = path.stat()
+            state: tuple[int, ...] = (found.st_ino, found.st_size, found.st_ctime_ns)
+            if kind.growth:
+                with suppress(FileNotFoundError):
+                    state += (Path(f"{path}-wal").stat().st_mtime_ns,)
+            known = self._marks_by_state.get(name)
+            if known is None or known[0] != state:
+                mark = _read_mark(path, kind, found.st_size, self._listed.get(name, "")) if found.st_size else ""
+                known = self._marks_by_state[name] = state, mark
+        except FileNotFoundError:
+            return ""
+        except (OSError, sqlite3.Error):
+            return None  # ``damaged`` says why.
+        return known[1]
+
+    def _damage_of(self, name: str, kind: FileKind) -> str:
+        try:
+            if kind.form == "database":
+                return damage_of(self.path_of(name))
+            return "" if kind.is_intact(self.path_of(name)) else "its content is invalid"
+        except FileNotFoundError:
+            return ""
+        except OSError as error:
+            return str(error.strerror)
+        except sqlite3.Error as error:
+            is_busy = error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
+            return "" if is_busy or not self.path_of(name).exists() else str(error)
+
+
+def _difference(listed: str, mark: str | None) -> str:
+    """Say what has happened to a file; empty if nothing has, or if it cannot be read now."""
+    if not mark:
+        return "" if mark is None else "is missing or empty"
+    before, _, most = listed.removeprefix(_OLD).partition(_LENGTH)[0].partition("+")
+    identity, _, number = mark.partition(_LENGTH)[0].partition("+")
+    if identity != before:
+        return "was replaced by a new file, or is damaged"
+    return _SET_BACK if listed.startswith(_OLD) or (most.isdecimal() and int(number or 0) < int(most)) else ""
+
+
+def _read_mark(path: Path, kind: FileKind, size_bytes: int, listed: str) -> str:
+    if kind.form == "lines":
+        if listed.endswith(length := f"{_LENGTH}{size_bytes}"):
+            return listed.removeprefix(_OLD)
+        with path.open("rb") as file:
+            return f"-+{sum(not line.isspace() for line in file)}{length}"
+    if kind.form == "database":
+        return f"{identity_of(path):08x}" + (f"+{number_in(path, kind.growth)}" if kind.growth else "")
+    return sha256(path.read_bytes()).hexdigest()[:8] if kind.form == "fixed" else "-"
+
+
+def read_records(path: Path) -> set[bytes]:
+    """Return the records in a text file, which a person may have edited."""
+    records = set()
+    try:
+        for word in path.read_text("utf-8-sig", errors="replace").split():
+            try:
+                records.add(IdKind.RECORD.parse(word.lower()))
+            except DecodeError:
+                log.warning("%s has a word that is not a record's id: %.80r", path, word)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        log.warning("cannot read %s: %s", path, error.strerror)
+    return records

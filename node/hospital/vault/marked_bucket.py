@@ -1,0 +1,108 @@
+"""Notices that the settings name the wrong bucket or prefix, in which every record would seem to be missing.
+
+The node puts a marker with its name and network below its prefix, and a row about it into its store. If there is a row
+but no marker, or the marker of another node, the bucket counts as a missing disk.
+"""
+
+from typing import Literal
+
+from node.hospital.vault.errors import BlobNotFoundError, DiskMissingError, StoreMismatchError, VaultUnreachableError
+from node.hospital.vault.mounts import MARKER
+from node.hospital.vault.store import SecretRows, Store
+from node.hospital.vault.vault import BlobFiles, Writer
+
+_MARKER_BYTES_MAX = 1024
+_VAULT = b"vault"
+
+
+class MarkedBucket:
+    """A bucket that can only be used while it is this node's. Each call may raise ``StoreMismatchError``.
+
+    Attributes:
+        state: what the last look has found. A bucket is ``unmarked`` until the node has found its records there.
+    """
+
+    def __init__(self, bucket: BlobFiles, url: str, store: Store, member: str, chain_id: bytes) -> None:
+        """Send no request yet."""
+        self._bucket = bucket
+        self._url = url
+        self._notes = SecretRows(store, "marked")
+        self._marker = f"CareTrace keeps the records of {member} here, in network {chain_id.hex()}.\n".encode()
+        self._is_doubted = False
+        self.state: Literal["unknown", "marked", "unmarked", "wrong"] = "unknown"
+
+    def check(self) -> None:
+        """Check that the bucket answers, and is this node's."""
+        found, is_noted = self._read_marker(), self._notes.get(_VAULT) is not None
+        if found == self._marker:
+            if not is_noted:
+                self._notes.put(_VAULT, b"\x01")
+            self.state = "marked"
+        elif found is None and not is_noted and not self._is_doubted:
+            self.state = "unmarked"
+        else:
+            self.state = "wrong"
+            raise self._mismatch(found)
+
+    def mark(self) -> None:
+        """Declare that this is the right bucket, unless it has the marker of another node."""
+        if self._read_marker() is None:
+            file = self._bucket.begin(MARKER)
+            try:
+                file.write(self._marker)
+                file.keep()
+            finally:
+                file.abandon()
+        self.check()
+
+    def doubt(self) -> None:
+        """Note that an unmarked bucket has none of the records that the node has looked for."""
+        self._is_doubted, self.state = True, "wrong"
+
+    def require(self) -> None:
+        """Raise ``StoreMismatchError`` if the last look has shown that the bucket is wrong, and it still is."""
+        if self.state == "wrong":
+            self.check()
+
+    def begin(self, name: str) -> Writer:
+        """Begin a file of any length."""
+        return self._checked().begin(name)
+
+    def size_bytes(self, name: str) -> int:
+        """Return a file's length."""
+        return self._checked().size_bytes(name)
+
+    def read(self, name: str, offset: int, length_max: int) -> bytes:
+        """Return up to ``length_max`` bytes; fewer only at the end."""
+        return self._checked().read(name, offset, length_max)
+
+    def remove(self, name: str) -> None:
+        """Remove a file for good."""
+        try:
+            self._checked()
+        except VaultUnreachableError as error:
+            # A bucket that does not answer notes the removal, and repeats it later.
+            if isinstance(error, DiskMissingError) or self.state == "wrong":
+                raise
+        self._bucket.remove(name)
+
+    def tidy(self) -> None:
+        """Remove the files of broken writers."""
+        self._checked().tidy()
+
+    def _checked(self) -> BlobFiles:
+        if self.state in ("unknown", "wrong"):
+            self.check()
+        return self._bucket
+
+    def _read_marker(self) -> bytes | None:
+        try:
+            # A listing first, because only its errors tell a missing bucket from a missing object.
+            self._bucket.size_bytes(MARKER)
+            return self._bucket.read(MARKER, 0, _MARKER_BYTES_MAX)
+        except BlobNotFoundError:
+            return None
+
+    def _mismatch(self, found: bytes | None) -> StoreMismatchError:
+        what = "has the marker of another node" if found else "does not have this node's marker and records"
+        return StoreMismatchError(f"{self._url} {what}: check vault.url (docs/operating/repair.md, A wrong bucket)")

@@ -1,0 +1,135 @@
+"""Turns the small files of releases up to 0.5.0 into rows, and back.
+
+The files that are left are the progress. A file goes only when its row is durable, so a crash at any moment loses
+nothing.
+"""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from node.hospital.vault.errors import BlobNotFoundError, VaultFullError
+from node.hospital.vault.folder import PART, BlobFolder, shred
+from node.hospital.vault.mounts import UNPACKED_KEYS
+from node.hospital.vault.rows import BLOB, INDEX, exclusive, kind_of
+from node.hospital.vault.store import ROWS_AT_ONCE, Store
+from node.hospital.vault.store_files import store_errors
+from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobFiles, Vault, row_of
+from storage.files import rename_durably, sync_folder
+
+FREE_BYTES_MIN = 256 << 20
+"""With less free space the migration waits, so that new records and the ledger have the rest."""
+
+
+class Migration:
+    """Moves the files of one home, in steps that block."""
+
+    def __init__(self, store: Store, vault: Vault) -> None:
+        """Look at nothing yet."""
+        self._store = store
+        self._vault = vault
+        self._folder = vault.files if isinstance(vault.files, BlobFolder) else None
+        self._keys: Iterator[str] = iter(())
+        self._blobs: Iterator[str] = iter(())
+
+    def step(self) -> int:
+        """Move up to 500 files, and return how many; 0 if none is left.
+
+        Raises:
+            VaultFullError, VaultUnreachableError: a disk is nearly full or missing, or a backup runs. Try again later.
+        """
+        store, folder = self._store, self._folder
+        store.check()
+        # One listing serves many steps: each new one would first pass over the gaps that the moved files have left.
+        names, blobs = self._next_names()
+        if not names and not blobs:
+            self._keys, self._blobs = store.file_names(), folder.flat_names() if folder else iter(())
+            names, blobs = self._next_names()
+        with store_errors():
+            if not names and not blobs:
+                if store.has_files and store.place.keys.is_dir():
+                    shred(list(store.place.keys.glob(f"*{PART}")))
+                store.has_files = False
+                return 0
+            self._require_room()
+            # A backup copies the rows and then the ciphertexts, and would miss one that moves in between.
+            with exclusive(store.place.keys, 0, "the migration waits for a backup"):
+                store.move_files(names)
+                if folder and blobs:
+                    with self._vault.moving:
+                        self._move_blobs(folder, blobs)
+        return len(names) + len(blobs)
+
+    def _next_names(self) -> tuple[list[str], list[str]]:
+        names = list(islice(self._keys, ROWS_AT_ONCE))
+        return names, list(islice(self._blobs, ROWS_AT_ONCE - len(names)))
+
+    def _require_room(self) -> None:
+        place = self._store.place
+        for folder in (place.keys, place.folder if place.folder.exists() else place.folder.parent):
+            if folder.exists() and shutil.disk_usage(folder).free < FREE_BYTES_MIN:
+                raise VaultFullError(f"the migration waits until {folder} has {FREE_BYTES_MIN >> 20} MiB free")
+
+    def _move_blobs(self, folder: BlobFolder, names: list[str]) -> None:
+        small = {}
+        for name in names:
+            with suppress(BlobNotFoundError):  # Its record was erased since the listing.
+                if folder.folder.size_bytes(name) > SMALL_BYTES_MAX:
+                    folder.nest(name)
+                else:
+                    small[name] = folder.read(name, 0, SMALL_BYTES_MAX)
+        self._store.add({row_of(bytes.fromhex(name)): content for name, content in small.items()})
+        for name in small:
+            (folder.folder.path / name).unlink(missing_ok=True)
+        sync_folder(folder.folder.path)
+
+
+def unpack(store: Store, files: BlobFiles) -> int:
+    """Write all rows as files again and remove the store, for release 0.5.0. Return how many files.
+
+    The node must be stopped. After an interruption, both the node and a second call continue.
+
+    Raises:
+        VaultError: a row is damaged, or a disk is full or missing. The store stays.
+    """
+    place, count = store.place, 0
+    store.check()
+    if not place.exists():
+        return 0
+    with store_errors(), exclusive(place.keys, 0, "a backup is running"):
+        for name, content in store.rows(strict=True):
+            if kind_of(name) == INDEX:
+                continue  # Release 0.5.0 would forget a record's facts, and leave their hashes here.
+            count += 1
+            if kind_of(name) != BLOB:
+                _write(place.keys / name, content)
+            elif isinstance(files, BlobFolder):
+                _write(files.folder.path / name.partition("-")[2], content)
+            else:
+                _upload(files, name.partition("-")[2], content)
+        if isinstance(files, BlobFolder):
+            files.flatten()
+        # One sync for everything: there may be millions of files.
+        os.sync()
+        store.close()
+        rename_durably(place.key_file, place.keys / UNPACKED_KEYS)
+        place.finish_unpacking()
+    return count
+
+
+def _write(path: Path, content: bytes) -> None:
+    # An incomplete file does no harm: while the store exists, its row counts.
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(content)
+
+
+def _upload(files: BlobFiles, name: str, content: bytes) -> None:
+    file = files.begin(name)
+    try:
+        file.write(content)
+        file.keep()
+    finally:
+        file.abandon()

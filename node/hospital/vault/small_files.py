@@ -1,0 +1,42 @@
+"""Small SQLite files that are opened for one transaction at a time, with the vault's errors: key boxes and mail."""
+
+import shutil
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
+from storage.sqlite import FileSchema
+
+
+def move_restored_files(keys: Path, *paths: Path) -> None:
+    """Move files from ``keys``, where a backup has them, to their places. Older releases refuse any other folder."""
+    for path in paths:
+        if (keys / path.name).exists() and not path.exists():
+            shutil.move(keys / path.name, path)
+
+
+@contextmanager
+def transaction(
+    path: Path, tables: str, *migrations: Callable[[sqlite3.Connection], object]
+) -> Iterator[sqlite3.Connection]:
+    """Open a private SQLite file for one transaction, and create or migrate its tables. Deleted rows are overwritten.
+
+    Raises:
+        VaultFullError, VaultUnreachableError: nothing changed.
+    """
+    try:
+        with FileSchema(tables, migrations, "DELETE", ["secure_delete = ON"]).transaction(path) as file:
+            yield file
+    except (sqlite3.Error, OSError) as error:
+        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
+            raise VaultFullError(f"the disk of {path.name} is full") from None
+        why = error.strerror if isinstance(error, OSError) else error
+        raise VaultUnreachableError(f"{path.name} cannot be used: {why}") from None
+
+
+def remove_remains(path: Path, tables: str) -> None:
+    """Write such a file again, so that it keeps nothing of changed or deleted rows."""
+    with transaction(path, tables) as file:
+        file.execute("VACUUM")

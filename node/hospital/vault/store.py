@@ -1,0 +1,638 @@
+"""The custody store: named rows that can be erased for good. One process writes, with any number of threads.
+
+Rows never change: a new value is a new row with a new key. The store is created by its first write. Where a row is
+missing, the store reads the file that an earlier release may have left (``migration``). A call that meets a
+damaged database builds it again (``store_repair``), and continues.
+
+All calls block on a disk. Each may raise ``DiskMissingError`` or ``VaultUnreachableError``, and a write may raise
+``VaultFullError``.
+"""
+
+import logging
+import os
+import re
+import sqlite3
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from itertools import chain, islice
+from threading import Lock, RLock, local
+from typing import TypeVar
+
+from node.hospital.vault.errors import (
+    DatabaseDamagedError,
+    RowDamagedError,
+    StoreMismatchError,
+    StoreOutdatedError,
+    VaultFullError,
+    VaultUnreachableError,
+)
+from node.hospital.vault.folder import shred
+from node.hospital.vault.rows import BLOB, NAME, RowKeys, exclusive, kind_of, open_row, seal_row, tag_of, tags_of
+from node.hospital.vault.store_files import (
+    REPAIR,
+    StoreFiles,
+    StorePlace,
+    accept_loss,
+    dead_slots,
+    is_unused,
+    read_note,
+    store_errors,
+    write_note,
+)
+from node.hospital.vault.store_repair import check_index_at, rebuild
+from storage.sqlite import damage_of, empty_log
+
+T = TypeVar("T")
+
+log = logging.getLogger("caretrace.custody")
+
+ROWS_AT_ONCE = 500
+BACKUP_WAIT_S = 30.0
+_is_synced = ContextVar("is_synced", default=True)
+
+
+@contextmanager
+def synced_later() -> Iterator[None]:
+    """Let the writes of this task and its threads skip their sync. The next synced write makes them durable.
+
+    They survive a crash of the process. A power failure loses the last ones, and never an earlier one alone.
+    """
+    token = _is_synced.set(False)
+    try:
+        yield
+    finally:
+        _is_synced.reset(token)
+
+
+@dataclass(slots=True)
+class _Group:
+    changes: dict[str, bytes | None] = field(default_factory=dict)
+    erases: bool = False
+
+
+class _Thread(local):
+    group: _Group | None = None
+    seen: dict[str, bytes | None] | None = None
+
+
+class Store:
+    """One member's rows.
+
+    Attributes:
+        has_files: whether the folder of the key file may still have files of an earlier release.
+        writes: counts the changes since the start.
+    """
+
+    def __init__(self, place: StorePlace) -> None:
+        """Open nothing yet."""
+        self.place = place
+        self.has_files = True
+        self._files: StoreFiles | None = None
+        # A thread that needs both takes the one for writing first. Reads do not wait for a sync.
+        self._writing, self._reading = RLock(), Lock()
+        self._thread = _Thread()
+        self._is_closed = False
+        self.writes = 0
+        self._repairs = 0
+        self._unrepaired = ""
+
+    # --- Reading ------------------------------------------------------------------------------------------------------
+
+    def get(self, name: str) -> bytes | None:
+        """Return the content of a row; None if there is none.
+
+        Raises:
+            RowDamagedError: it does not open.
+        """
+        if (group := self._thread.group) and name in group.changes:
+            return group.changes[name]
+        if (seen := self._thread.seen) is None:
+            return self._row_or_file(name)
+        if name not in seen:
+            seen[name] = self._row_or_file(name)
+        return seen[name]
+
+    def _row_or_file(self, name: str) -> bytes | None:
+        has_files, content = self.has_files, self._row(name)
+        if content is None and has_files:
+            with store_errors():
+                # The file may become a row at this moment.
+                in_file, content = self._file(name), self._row(name)
+            return in_file if content is None else content
+        return content
+
+    @contextmanager
+    def reading_once(self) -> Iterator[None]:
+        """Let this thread read each row once, and look once whether the files are in place. It must not write."""
+        self._thread.seen = {}
+        try:
+            yield
+        finally:
+            self._thread.seen = None
+
+    def items(self, kind: str) -> Iterator[tuple[str, bytes]]:
+        """Yield the names and contents of one kind, in no order. A row that changes meanwhile may come twice."""
+        for name in self.file_names():
+            if kind_of(name) == kind and (content := self.get(name)) is not None:
+                yield name, content
+        yield from (row for row in self.rows(*tags_of(kind)) if kind_of(row[0]) == kind)
+
+    def rows(
+        self, after: bytes = b"", end: bytes = b"\xff" * 20, *, strict: bool = False
+    ) -> Iterator[tuple[str, bytes]]:
+        """Yield the rows between two tags. Damaged ones are logged and left out, unless ``strict``."""
+        for slot, _, row in self.scan(after, end):
+            if row:
+                yield row
+            elif strict:
+                raise RowDamagedError(f"row {slot} of the store or its key is damaged")
+            else:
+                log.error("row %d of the store is damaged; see caretrace vault verify --backup", slot)
+
+    def scan(
+        self, after: bytes = b"", end: bytes = b"\xff" * 20
+    ) -> Iterator[tuple[int, bytes, tuple[str, bytes] | None]]:
+        """Yield slot, tag, and name with content of the rows between two tags. A damaged row has None for the last."""
+        while some := self._repairing(self._rows_after, after, end):
+            for after, slot, key, sealed in some:
+                try:
+                    yield slot, after, open_row(key, sealed)
+                except RowDamagedError:
+                    # Read it again: it may have been replaced or erased meanwhile.
+                    try:
+                        if row := self._repairing(self._tagged, after):
+                            yield slot, after, row
+                    except RowDamagedError:
+                        yield slot, after, None
+
+    def is_damaged(self, tag: bytes) -> bool:
+        """Tell whether the row with a tag exists and does not open."""
+        try:
+            self._repairing(self._tagged, tag)
+        except RowDamagedError:
+            return True
+        return False
+
+    def _rows_after(self, after: bytes, end: bytes) -> list[tuple[bytes, int, bytes, bytes]]:
+        query = """SELECT tag, slot, sealed, (SELECT tag FROM items WHERE slot = entry.slot)
+            FROM items AS entry WHERE tag > ? AND tag < ? ORDER BY tag LIMIT ?"""
+        with self._for_reading() as files:
+            if not files:
+                return []
+            self._check_absence(files, after)
+            some = files.reader.execute(query, (after, end, ROWS_AT_ONCE)).fetchall()
+            if not all(isinstance(tag, bytes) and after < tag == own for tag, _, _, own in some):
+                raise DatabaseDamagedError("the index of the store differs from its rows")
+            return [(tag, slot, files.keys.key(slot), sealed) for tag, slot, sealed, _ in some]
+
+    def count_after(self, kind: str, slot: int) -> tuple[int, int]:
+        """Return the number of rows of a kind that were written after a slot, and the last slot."""
+        # All rows are counted faster in the index, and a few new ones in the table.
+        query = f"""SELECT count(*), (SELECT max(slot) FROM items) FROM items {"NOT INDEXED" if slot else ""}
+            WHERE tag > ? AND tag < ? AND {"" if slot else "+"}slot > ?"""  # noqa: S608
+        with store_errors(), self._for_reading() as files:
+            count, last = files.reader.execute(query, (*tags_of(kind), slot)).fetchone() if files else (0, None)
+        return count, max(last or 0, slot)
+
+    def note(self, name: str) -> int | None:
+        """Return a number that belongs to this database alone: a restored or repaired one does not have it."""
+
+        def read() -> int | None:
+            with self._for_reading() as files:
+                return read_note(files.reader, f"own {name}") if files else None
+
+        return self._repairing(read)
+
+    def check(self) -> None:
+        """Check that the store can be read."""
+        self.note("")
+        if self._unrepaired:
+            raise DatabaseDamagedError(self._unrepaired)
+
+    def _row(self, name: str) -> bytes | None:
+        row = self._repairing(self._tagged, name)
+        return row[1] if row else None
+
+    def _tagged(self, wanted: str | bytes) -> tuple[str, bytes] | None:
+        """Return the row with a name or a tag."""
+        with self._reading:
+            if self._files and (self._thread.seen or self._files.are_in_place()):
+                return self._tagged_in(self._files, wanted)
+        with self._for_reading() as files:
+            return self._tagged_in(files, wanted) if files else None
+
+    def _tagged_in(self, files: StoreFiles, wanted: str | bytes) -> tuple[str, bytes] | None:
+        tag, failed = tag_of(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted, None
+        while found := files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall():
+            slot, sealed = found[0]
+            try:
+                row = open_row(files.keys.key(slot), sealed)
+            except RowDamagedError:
+                # It may have been replaced, and its key overwritten, between the two reads.
+                if slot == failed:
+                    check_index_at(files.reader, tag)
+                    raise
+                failed = slot
+                continue
+            if isinstance(wanted, str) and row[0] != wanted:
+                raise DatabaseDamagedError("the index of the store leads to another row")
+            return row
+        self._check_absence(files, tag)
+        return None
+
+    def _check_absence(self, files: StoreFiles, tag: bytes) -> None:
+        if self._unrepaired:
+            raise DatabaseDamagedError(self._unrepaired)
+        check_index_at(files.reader, tag)
+
+    # --- Writing ------------------------------------------------------------------------------------------------------
+
+    def change(self, changes: Mapping[str, bytes | None]) -> None:
+        """Write rows, and remove those with None: all or nothing, durably. Their old keys stay until ``purge``."""
+        assert all(map(NAME.match, changes)), "rows have names that can be files"
+        if group := self._thread.group:
+            group.changes |= changes
+            return
+        self._repairing(self._change, changes)
+
+    def _change(self, changes: Mapping[str, bytes | None]) -> None:
+        with self._for_writing() as (database, keys):
+            if self.has_files:
+                # A file becomes a row first, so that no crash loses it or brings it back.
+                self.move_files([name for name in changes if self._may_be_file(name)])
+            _commit(database, keys, changes, sync=_is_synced.get())
+
+    def erase(self, *names: str) -> None:
+        """Remove rows and overwrite their keys. It is no error if they are gone; repeat the call after an error."""
+        with self.together():
+            group = self._thread.group
+            assert group is not None
+            group.changes |= dict.fromkeys(names)
+            group.erases = True
+
+    @contextmanager
+    def together(self) -> Iterator[None]:
+        """Make this thread's writes and erasures one transaction, at the end. Other threads do not see them before."""
+        if self._thread.group:
+            yield
+            return
+        group = self._thread.group = _Group()
+        try:
+            yield
+        finally:
+            self._thread.group = None
+        if group.changes:
+            self.change(group.changes)
+        if group.erases:
+            self.purge()
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """Within ``together``: leave the writes of this context out of the transaction if it raises an error."""
+        group = self._thread.group
+        assert group is not None, "a transaction is open"
+        before = dict(group.changes)
+        try:
+            yield
+        except BaseException:
+            group.changes = before
+            raise
+
+    def purge(self) -> None:
+        """Overwrite the keys of all removed and replaced rows. This waits while a backup copies the keys."""
+        self._repairing(self._purge)
+
+    def _purge(self) -> None:
+        with self._for_reading() as files:
+            if not files or not files.reader.execute("SELECT 1 FROM dead LIMIT 1").fetchall():
+                return
+        busy = "a backup is copying the keys of the store"
+        with exclusive(self.place.key_file, BACKUP_WAIT_S, busy), self._for_writing() as (database, keys):
+            # First a sync: otherwise a power failure could bring back a row without its key.
+            _commit(database, keys, {}, sync=True)
+            keys.overwrite(dead_slots(database, keys))
+            with _transaction(database, sync=False):
+                database.execute("DELETE FROM dead")
+                write_note(database, "overwritten", keys.commits)
+
+    def keep_note(self, name: str, value: int | None) -> None:
+        """Write or remove a number for ``note``. A power failure may bring back the one before."""
+        with store_errors(), self._for_writing() as (database, _), _transaction(database, sync=value is None):
+            database.execute("DELETE FROM notes WHERE name = ?", (f"own {name}",))
+            if value is not None:
+                write_note(database, f"own {name}", value)
+
+    # --- Files of earlier releases ------------------------------------------------------------------------------------
+
+    def file_names(self) -> Iterator[str]:
+        """Yield the names of the files that have not become rows yet."""
+        self.place.require_mounted()
+        if self.has_files and self.place.keys.is_dir():
+            with store_errors(), os.scandir(self.place.keys) as entries:
+                yield from (entry.name for entry in entries if NAME.match(entry.name))
+
+    def move_files(self, names: Collection[str]) -> None:
+        """Turn files into rows, and destroy them. A row that exists already is newer than its file."""
+        if names:
+            with store_errors():
+                with self._for_writing() as (database, keys):
+                    contents = {name: content for name in names if (content := self._file(name))}
+                    _commit(database, keys, _absent(database, keys, contents), sync=True)
+                shred([self.place.keys / name for name in names])
+
+    def add(self, contents: Mapping[str, bytes]) -> None:
+        """Write those rows that do not exist yet, durably."""
+        self._repairing(self._add, contents)
+
+    def _add(self, contents: Mapping[str, bytes]) -> None:
+        with self._for_writing() as (database, keys):
+            _commit(database, keys, _absent(database, keys, contents), sync=True)
+
+    def _may_be_file(self, name: str) -> bool:
+        return kind_of(name) != BLOB and (self.place.keys / name).exists()
+
+    def _file(self, name: str) -> bytes | None:
+        try:
+            content = (self.place.keys / name).read_bytes() if kind_of(name) != BLOB else b""
+        except FileNotFoundError:
+            self.place.require_mounted()
+            return None
+        return content if any(content) else None  # With only zeros, it was being erased.
+
+    # --- Repair -------------------------------------------------------------------------------------------------------
+
+    def checkpoint(self) -> bool:
+        """Move the write-ahead log into the database, and empty it. Return False if a reader still needs the log.
+
+        One damaged frame of the log loses all later frames.
+        """
+        with store_errors(), self._writing:
+            if not self._files or not (database := self._files.writer) or not self._files.are_in_place():
+                return True
+            if not empty_log(database, keeps_space=True):
+                return False
+            # Only the next write makes the old frames void. This one can be lost.
+            with _transaction(database, sync=False):
+                write_note(database, "emptied", self.writes)
+            return True
+
+    def check_database(self) -> None:
+        """Read the whole database, compare its index with its rows, and build it again if it is damaged.
+
+        Raises:
+            DatabaseDamagedError: it is damaged, and cannot be built again now.
+        """
+        with suppress(DatabaseDamagedError):
+            self.note("")
+        repairs = self._repairs
+        with store_errors():
+            damage = damage_of(self.place.database) if self._files and self._files.writer else ""
+        if damage := damage or self._unrepaired:
+            self._repair(damage, repairs)
+
+    def _repairing(self, call: Callable[..., T], *arguments: object) -> T:
+        """Call a function. If it finds the database damaged, build that again, and repeat the call."""
+        repairs = self._repairs
+        try:
+            try:
+                return call(*arguments)
+            except (OSError, sqlite3.Error):
+                with store_errors():  # Entering it for each row would take as long as the query.
+                    raise
+        except DatabaseDamagedError as error:
+            # After a failure, only ``check_database`` tries again, because each attempt reads the whole database.
+            if self._unrepaired:
+                raise DatabaseDamagedError(self._unrepaired) from None
+            self._repair(str(error), repairs)
+        with store_errors():
+            return call(*arguments)
+
+    def _repair(self, damage: str, repairs_before: int) -> None:
+        with self._writing:
+            if self._repairs != repairs_before or self._is_closed:
+                return
+            log.error("%s is damaged, and the node builds it again; check the disk: %s", self.place.database, damage)
+            try:
+                with store_errors():
+                    rebuild(self.place)
+            except (VaultFullError, VaultUnreachableError) as error:
+                advice = "free twice its size on that disk" if isinstance(error, VaultFullError) else REPAIR
+                self._unrepaired = f"{self.place.database} is damaged, and cannot be built again ({error}); {advice}"
+                raise DatabaseDamagedError(self._unrepaired) from None
+            self._close_files()
+            self._repairs, self._unrepaired = self._repairs + 1, ""
+
+    def mend(self, copies: Iterable[tuple[int, bytes]]) -> int:
+        """Put back lost and damaged rows from encrypted copies with their slots. Return how many.
+
+        Erased rows stay erased, because their keys are gone. If the database is missing or one of the files is an old
+        copy, the store can be used again afterwards, provided that one of the copies is of this store.
+        """
+        rest, count = iter(copies), 0
+        with store_errors():
+            try:
+                self.check_database()
+            except StoreOutdatedError:
+                rest = self._accept_loss(rest)
+            self.purge()
+            while some := list(islice(rest, ROWS_AT_ONCE)):
+                with self._for_writing() as (database, keys):
+                    dead = {slot for (slot,) in database.execute("SELECT slot FROM dead")}
+                    lost = {slot: row for slot, row in _opened(keys, some) if slot not in dead and self._lacks(row[0])}
+                    if lost:
+                        database.execute("DELETE FROM notes WHERE name LIKE 'own %'").connection.commit()
+                        _commit(database, keys, dict(lost.values()), sync=True, dead=lost)
+                count += len(lost)
+            self.purge()
+        return count
+
+    def _lacks(self, name: str) -> bool:
+        try:
+            return self.get(name) is None
+        except RowDamagedError:
+            return True
+
+    def _accept_loss(self, copies: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+        """Open files that do not match, if one of the copies opens. Return the copies from that one on."""
+        keys = RowKeys(self.place.key_file, writable=False)
+        try:
+            first = next((copy for copy in copies if any(_opened(keys, [copy]))), None)
+        finally:
+            keys.close()
+        if first is None:
+            self.check()
+            return copies
+        with self._writing:
+            self._files, self._unrepaired = accept_loss(self.place), ""
+        return chain([first], copies)
+
+    # --- Opening and closing ------------------------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Close the files for good."""
+        with self._writing:
+            self._is_closed = True
+            self._close_files()
+
+    @contextmanager
+    def _for_reading(self) -> Iterator[StoreFiles | None]:
+        """Lock the files for reading; None if the store was not created yet."""
+        while True:
+            with self._reading:
+                if self._files and self._files.are_in_place():
+                    yield self._files
+                    return
+            if not self._open(to_write=False):
+                yield None
+                return
+
+    @contextmanager
+    def _for_writing(self) -> Iterator[tuple[sqlite3.Connection, RowKeys]]:
+        with self._writing:
+            self.place.require_mounted()
+            files = self._open(to_write=True)
+            assert files is not None and files.writer is not None  # noqa: PT018
+            try:
+                yield files.writer, files.keys
+            finally:
+                self.writes += 1
+
+    def _open(self, *, to_write: bool) -> StoreFiles | None:
+        place = self.place
+        with self._writing:
+            if self._files and self._files.are_in_place() and (self._files.writer or not to_write):
+                return self._files
+            if self._is_closed:
+                raise VaultUnreachableError("the node is stopping")
+            self._close_files()
+            place.require_mounted()
+            place.finish_unpacking()
+            if not to_write and not place.exists():
+                return None
+            try:
+                with store_errors():
+                    self._files = StoreFiles(place, writable=True)
+            except (StoreMismatchError, DatabaseDamagedError):
+                raise
+            except (VaultFullError, VaultUnreachableError):
+                if to_write:
+                    raise
+                # Records can still be read from a full or read-only disk, also if the store could not be created there.
+                if is_unused(place):
+                    return None
+                self._files = StoreFiles(place, writable=False)
+            self.has_files = True
+            self.has_files = any(self.file_names())
+            return self._files
+
+    def _close_files(self) -> None:
+        with self._reading, suppress(sqlite3.Error, OSError):  # The disk may be gone.
+            files, self._files = self._files, None
+            if files:
+                files.close()
+
+
+@contextmanager
+def _transaction(database: sqlite3.Connection, *, sync: bool) -> Iterator[None]:
+    database.execute(f"PRAGMA synchronous = {'FULL' if sync else 'NORMAL'}")
+    with database:
+        database.execute("BEGIN IMMEDIATE")
+        yield
+
+
+def _commit(
+    database: sqlite3.Connection,
+    keys: RowKeys,
+    changes: Mapping[str, bytes | None],
+    *,
+    sync: bool,
+    dead: Iterable[int] = (),
+) -> None:
+    """Replace rows, and note the slots of the old ones, and those in ``dead``, for ``purge``."""
+    tags, rows = [tag_of(keys.index_key, name) for name in changes], []
+    for tag, (name, content) in zip(tags, changes.items(), strict=True):
+        if content is not None:
+            slot = keys.take_slot()
+            rows.append((slot, tag, seal_row(keys.key(slot), name, content)))
+    with _transaction(database, sync=sync):
+        old = [row for tag in tags for row in _find(database, tag)]
+        if changes and not rows and not old:
+            return
+        if old := [*old, *zip(dead)]:
+            database.executemany("INSERT OR IGNORE INTO dead VALUES (?)", old)
+            database.executemany("DELETE FROM items WHERE slot = ?", old)
+        database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
+        commits = read_note(database, "commits") + 1
+        if sync:
+            write_note(database, "commits", commits)
+            # For backups. With the commit's number, because an earlier release would leave this note as it is.
+            write_note(database, "last slot", f"{commits} {keys.last_taken}")
+    if sync:
+        try:
+            keys.note_commits(commits)
+        except OSError as error:
+            # The rows are durable. An error would make the caller remove the files that belong to them.
+            log.warning("the key file does not have the number of the last commit: %s", error.strerror)
+
+
+def _find(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
+    """Return the slot of a tag, if it has one. A damaged index must neither hide a row, nor name another one."""
+    check_index_at(database, tag)
+    return database.execute("SELECT slot FROM items WHERE tag = ?", (tag,)).fetchall()
+
+
+def _absent(database: sqlite3.Connection, keys: RowKeys, contents: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {name: content for name, content in contents.items() if not _find(database, tag_of(keys.index_key, name))}
+
+
+def _opened(keys: RowKeys, copies: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, tuple[str, bytes]]]:
+    for slot, sealed in copies:
+        with suppress(RowDamagedError):
+            yield slot, open_row(keys.key(slot), sealed)
+
+
+# --- Rows of one kind -------------------------------------------------------------------------------------------------
+
+
+class SecretRows:
+    """The rows of one kind, by names of 1 to 48 bytes. Backups have them, and ``erase`` destroys them for good.
+
+    Anyone with both files of the store can read names and contents. So use ``DataKeys.rows``, which also seals
+    them, and a keyed hash for a name that says something about a person.
+    """
+
+    def __init__(self, store: Store, kind: str) -> None:
+        """``kind`` has up to 16 small letters, and is stored: never change it."""
+        assert re.fullmatch("[a-z]{1,16}", kind), "a kind begins the name of a file"
+        self.store = store
+        self._kind = kind
+
+    def get(self, name: bytes) -> bytes | None:
+        """Return a content; None if there is none.
+
+        Raises:
+            RowDamagedError: it does not open.
+        """
+        return self.store.get(self._name(name))
+
+    def put(self, name: bytes, content: bytes) -> None:
+        """Store a content, which must not be empty or all zeros. An earlier one is destroyed within a minute."""
+        self.store.change({self._name(name): content})
+
+    def remove(self, *names: bytes) -> None:
+        """Remove rows. They are destroyed within a minute."""
+        self.store.change(dict.fromkeys(map(self._name, names)))
+
+    def erase(self, *names: bytes) -> None:
+        """Remove rows, and destroy them and their earlier contents now."""
+        self.store.erase(*map(self._name, names))
+
+    def items(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield all names and contents, in no order."""
+        for name, content in self.store.items(self._kind):
+            yield bytes.fromhex(name.partition("-")[2]), content
+
+    def _name(self, name: bytes) -> str:
+        return f"{self._kind}-{name.hex()}"

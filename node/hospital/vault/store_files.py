@@ -1,0 +1,281 @@
+"""Finds, creates and opens the two files of a custody store, and checks that they belong together."""
+
+import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+from caretrace.keys.private_file import write_private
+from node.config import Config, Home
+from node.hospital.vault.errors import (
+    DatabaseDamagedError,
+    RowDamagedError,
+    StoreMismatchError,
+    StoreOutdatedError,
+    VaultFullError,
+    VaultUnreachableError,
+)
+from node.hospital.vault.folder import disk_errors_named, shred
+from node.hospital.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_KEYS, Mount, mounts_of
+from node.hospital.vault.rows import (
+    BLOB,
+    DATABASE,
+    ERASING,
+    FIRST_SLOT,
+    NO_KEY,
+    RECORD,
+    SCHEMA,
+    RowKeys,
+    key_file_head,
+    open_row,
+    tag_of,
+    tags_of,
+)
+from storage.files import make_folder, sync_folder
+from storage.sqlite import is_damage
+
+STORE = "store"
+"""The usual name of the database's folder."""
+REPAIR = "see docs/operating/repair.md, A store that does not match"
+
+
+@dataclass(frozen=True, slots=True)
+class StorePlace:
+    """The folders of a store's database and of its key file, and the disks that must be mounted to use them."""
+
+    folder: Path
+    keys: Path
+    mounts: tuple[Mount, ...] = ()
+
+    @classmethod
+    def of(cls, home: Home, config: Config) -> Self:
+        """Return the place of a node's store."""
+        mounts, folder = mounts_of(home, config), home.resolve(config.store or STORE)
+        needed = [mounts["datakeys"]]
+        # A home that has had its vault in an object store keeps the database where it is.
+        if not config.store and "vault" in mounts and not (folder / DATABASE).exists():
+            folder = mounts["vault"].path / STORE
+            needed.append(mounts["vault"])
+        return cls(folder, mounts["datakeys"].path, tuple(needed))
+
+    @classmethod
+    def unpacked_in(cls, folder: Path) -> Self:
+        """Return the place of the store in a backup that was unpacked to be read."""
+        return cls(folder / STORE, folder / "datakeys")
+
+    @property
+    def database(self) -> Path:
+        """The path of the database."""
+        return self.folder / DATABASE
+
+    @property
+    def key_file(self) -> Path:
+        """The path of the key file."""
+        return self.keys / ROW_KEYS
+
+    def require_mounted(self) -> None:
+        """Raise ``DiskMissingError`` if a disk is missing."""
+        for mount in self.mounts:
+            mount.require()
+
+    def exists(self) -> bool:
+        """Tell whether one of the two files exists."""
+        return self.key_file.exists() or self.database.exists()
+
+    def remove_database(self) -> None:
+        """Remove the database with its log of writes."""
+        for ending in ("-wal", "-shm", ""):
+            Path(f"{self.database}{ending}").unlink(missing_ok=True)
+
+    def finish_unpacking(self) -> None:
+        """Remove a store whose rows have all become files, and let older releases use the folder again."""
+        keys = self.keys / UNPACKED_KEYS
+        if keys.exists():
+            self.remove_database()
+            if self.folder.is_dir():
+                sync_folder(self.folder)
+                if not any(self.folder.iterdir()) and not self.folder.is_mount():
+                    self.folder.rmdir()
+            shred([keys], unlinks=False)
+            write_private(self.keys / MARKER, MARKER_TEXT, replace=True)
+            keys.unlink()
+
+
+@contextmanager
+def store_errors() -> Iterator[None]:
+    """Turn the errors of SQLite and of a disk into those of the vault."""
+    try:
+        with disk_errors_named():
+            yield
+    except sqlite3.Error as error:
+        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
+            raise VaultFullError("the disk of the store is full") from None
+        if is_damage(error):
+            raise DatabaseDamagedError(f"the database of the store is damaged: {error}") from None
+        raise VaultUnreachableError(f"the store cannot be used: {error}") from None
+
+
+def read_note(database: sqlite3.Connection, name: str) -> Any:
+    """Return a note of the database about itself; None if there is none. Backups leave notes out."""
+    row = database.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
+    return row and row[0]
+
+
+def write_note(database: sqlite3.Connection, name: str, value: int | str) -> None:
+    """Write such a note, in the current transaction."""
+    database.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (name, value))
+
+
+def has_row(database: sqlite3.Connection, keys: RowKeys, name: str) -> bool:
+    """Tell whether a row exists, without opening it."""
+    return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (tag_of(keys.index_key, name),)).fetchall())
+
+
+def dead_slots(database: sqlite3.Connection, keys: RowKeys) -> list[int]:
+    """Return the slots whose keys must be overwritten. A damaged number must not destroy the key of another row."""
+    query = "SELECT slot FROM dead WHERE slot >= ? AND slot < ? AND slot NOT IN (SELECT slot FROM items)"
+    return [slot for (slot,) in database.execute(query, (FIRST_SLOT, keys.slots))]
+
+
+def count_records(database: sqlite3.Connection) -> tuple[int, int]:
+    """Return how many data keys must have a ciphertext, and how many ciphertexts are rows."""
+    count = "(SELECT count(*) FROM items WHERE tag > ? AND tag < ?)"
+    tags = (*tags_of(RECORD), *tags_of(ERASING), *tags_of(BLOB))
+    records, erasing, blobs = database.execute(f"SELECT {count}, {count}, {count}", tags).fetchone()
+    return max(records - erasing, 0), blobs
+
+
+def create_database(path: Path) -> sqlite3.Connection:
+    """Open a database for writing, and create it if it is missing."""
+    is_new = not path.exists()
+    database = SCHEMA.open(path)
+    if is_new:
+        sync_folder(path.parent)
+    return database
+
+
+def join(database: sqlite3.Connection, keys: RowKeys) -> None:
+    """Declare that a database and a key file belong together, as they are now."""
+    commits = max(keys.commits, read_note(database, "commits") or 0) + 1
+    with database:
+        for name, value in (("identity", keys.identity), ("commits", commits), ("overwritten", 0)):
+            write_note(database, name, value)
+    keys.note_commits(commits)
+    keys.sync()
+
+
+class StoreFiles:
+    """The open files of a store.
+
+    Attributes:
+        writer: None if they were opened for reading.
+    """
+
+    def __init__(self, place: StorePlace, *, writable: bool) -> None:
+        """Open the files. With ``writable``, create them if there are none.
+
+        Raises:
+            StoreMismatchError: they do not belong together. Nothing was changed.
+            DatabaseDamagedError: they belong together, but the key of the tags has changed.
+        """
+        self._place = place
+        self._paths = str(place.key_file), str(place.database)  # Each read looks at them.
+        if not place.key_file.exists():
+            if place.database.exists() or not writable:
+                raise StoreMismatchError(f"the key file {place.key_file} is missing; {REPAIR}")
+            make_folder(place.keys)
+            # By a rename, not a link: a crash must not leave a second name, which would be shredded as a leftover.
+            write_private(place.key_file, key_file_head(), replace=True)
+        with ExitStack() as opened:
+            self.keys = keys = opened.enter_context(closing(RowKeys(place.key_file, writable=writable)))
+            may_be_new = writable and keys.is_unused
+            if not place.database.exists() and not may_be_new:
+                raise StoreOutdatedError(f"the database {place.database} is missing; {REPAIR}")
+            self.writer = opened.enter_context(closing(create_database(place.database))) if writable else None
+            if self.writer and may_be_new and read_note(self.writer, "identity") in (None, keys.identity):
+                join(self.writer, keys)
+            self.reader = opened.enter_context(closing(self._open_reader()))
+            self._check()
+            if writable and (place.keys / MARKER).exists():
+                # Older releases then take the disk for missing. With it, they would confirm erasures of living keys.
+                (place.keys / MARKER).unlink()
+                sync_folder(place.keys)
+            self._inodes = self._find_inodes()
+            self._opened = opened.pop_all()
+
+    def _open_reader(self) -> sqlite3.Connection:
+        try:
+            return SCHEMA.open_read_only(self._place.database)
+        except sqlite3.OperationalError:
+            if self.writer:
+                raise
+            return SCHEMA.open_read_only(self._place.database, is_changing=False)
+
+    def _check(self) -> None:
+        # The key file first: a running node changes it after the database.
+        place, commits = self._place, self.keys.commits
+        identity = read_note(self.reader, "identity")
+        if identity is None:
+            raise StoreOutdatedError(f"the database {place.database} is empty; {REPAIR}")
+        if identity != self.keys.identity and not self._opens_newest_row():
+            raise StoreMismatchError(f"{place.database} belongs to another key file than {place.key_file}; {REPAIR}")
+        own_commits, overwritten = (read_note(self.reader, name) for name in ("commits", "overwritten"))
+        if not isinstance(own_commits, int) or not isinstance(overwritten, int):
+            raise DatabaseDamagedError("the notes of the store are damaged")
+        if own_commits < commits:
+            raise StoreOutdatedError(f"{place.database} is older than its key file; {REPAIR}")
+        newest = self.reader.execute("SELECT rowid, slot FROM items ORDER BY rowid DESC LIMIT 1").fetchall()
+        last, slot = newest[0] if newest else (0, 0)
+        if slot != last:
+            raise DatabaseDamagedError("the definition of the store's table has changed")
+        if last >= self.keys.slots or overwritten > self.keys.commits:
+            raise StoreOutdatedError(f"{place.key_file} is older than its database; {REPAIR}")
+        if identity != self.keys.identity:
+            raise DatabaseDamagedError(f"the key of the tags in {place.key_file} has changed")
+
+    def _opens_newest_row(self) -> bool:
+        for slot, sealed in self.reader.execute("SELECT slot, sealed FROM items ORDER BY slot DESC LIMIT 1").fetchall():
+            with suppress(RowDamagedError):
+                return bool(open_row(self.keys.key(slot), sealed))
+        return False
+
+    def are_in_place(self) -> bool:
+        """Tell whether the paths still lead to the open files. A deleted file would go on working, until a restart."""
+        try:
+            return self._find_inodes() == self._inodes
+        except OSError:
+            return False
+
+    def _find_inodes(self) -> tuple[int, ...]:
+        keys, database = map(os.stat, self._paths)
+        return keys.st_dev, keys.st_ino, database.st_dev, database.st_ino
+
+    def close(self) -> None:
+        """Close the files."""
+        self._opened.close()
+
+
+def is_unused(place: StorePlace) -> bool:
+    """Tell whether a store has never had a row, because its creation has failed or has not begun."""
+    if not place.key_file.exists():
+        return not place.database.exists()
+    with closing(RowKeys(place.key_file, writable=False)) as keys:
+        return keys.is_unused
+
+
+def accept_loss(place: StorePlace) -> StoreFiles:
+    """Open a store although its database is missing, or one of its files is an old copy."""
+    with closing(RowKeys(place.key_file, writable=True)) as keys, closing(create_database(place.database)) as database:
+        with database:
+            # Their keys were overwritten since, or are lost.
+            slots = database.execute("SELECT slot FROM items")
+            keyless = [row for row in slots if keys.key(row[0]) == NO_KEY]
+            database.executemany("DELETE FROM items WHERE slot = ?", keyless)
+            database.execute("DELETE FROM dead WHERE slot >= ?", (keys.slots,))
+            database.execute("DELETE FROM backups")
+            database.execute("DELETE FROM notes WHERE name LIKE 'own %'")
+        join(database, keys)
+    return StoreFiles(place, writable=True)

@@ -1,0 +1,162 @@
+"""Finds damage in the database of a custody store, and builds the database again from its rows.
+
+Each row has its name inside its encryption. So everything else in the database can be made again: the tags, their
+index, and SQLite's pages.
+"""
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from nacl.utils import random
+
+from node.hospital.vault.errors import DatabaseDamagedError, RowDamagedError
+from node.hospital.vault.rows import FIRST_SLOT, NAMES_KEY, NO_KEY, SCHEMA, TAG_BYTES, RowKeys, open_row, tag_of
+from node.hospital.vault.store_files import StorePlace, write_note
+from storage.sqlite import is_damage
+
+# --- Checking that a row is absent ------------------------------------------------------------------------------------
+
+
+_NEIGHBOURS_DIFFER = """
+SELECT 1 FROM (
+    SELECT * FROM (SELECT tag, slot FROM items WHERE tag <= ?1 ORDER BY tag DESC LIMIT 1)
+    UNION ALL SELECT * FROM (SELECT tag, slot FROM items WHERE tag > ?1 ORDER BY tag LIMIT 1)
+) AS entry WHERE entry.tag IS NOT (SELECT tag FROM items WHERE slot = entry.slot)
+"""
+
+
+def check_index_at(database: sqlite3.Connection, tag: bytes) -> None:
+    """Compare the two entries of the index beside a tag with their rows.
+
+    A binary search that a changed entry misleads always ends beside that entry. So this check proves that a search
+    without a result was not misled.
+
+    Raises:
+        DatabaseDamagedError: an entry differs from its row.
+    """
+    if database.execute(_NEIGHBOURS_DIFFER, (tag,)).fetchall():
+        raise DatabaseDamagedError("the index of the store differs from its rows")
+
+
+# --- Filling a new database -------------------------------------------------------------------------------------------
+
+
+def keep_row(database: sqlite3.Connection, slot: int, tag: bytes, name: str, sealed: bytes) -> None:
+    """Add a row that opens. Of two rows of one name, one stays, and the slot of the other goes into ``dead``."""
+    if database.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", (slot, tag, sealed)).rowcount:
+        return
+    for (other,) in database.execute("SELECT slot FROM items WHERE tag = ? AND slot != ?", (tag, slot)).fetchall():
+        if counts_before(name, slot, other):
+            database.execute("UPDATE items SET slot = ?, sealed = ? WHERE slot = ?", (slot, sealed, other))
+            slot = other
+        database.execute("INSERT OR IGNORE INTO dead VALUES (?)", (slot,))
+
+
+def counts_before(name: str, slot: int, other: int) -> bool:
+    """Tell which of two rows of one name counts: the newer one, but the first key of the names.
+
+    Release 0.6.0 made a second key when its index had lost the first. The first one finds all earlier names.
+    """
+    return slot < other if name == NAMES_KEY else slot > other
+
+
+def rebuild(place: StorePlace) -> None:
+    """Write the database again from what can be read of it. A row that is lost or does not open stays, as damaged.
+
+    The old content is replaced in one transaction. This needs free space of twice the database's size.
+    """
+    path = place.database.with_suffix(".rebuilt")
+    _remove(path)
+    try:
+        with (
+            closing(RowKeys(place.key_file, writable=False)) as keys,
+            closing(SCHEMA.open(place.database)) as old,
+            closing(SCHEMA.open(path)) as new,
+        ):
+            # A damaged value may have become a text that is not UTF-8.
+            old.text_factory = bytes
+            new.execute("PRAGMA journal_mode = OFF")
+            with new:
+                _Salvage(old, new, keys).run()
+            new.backup(old)
+    finally:
+        _remove(path)
+
+
+def _remove(path: Path) -> None:
+    for ending in ("-wal", "-shm", ""):
+        Path(f"{path}{ending}").unlink(missing_ok=True)
+
+
+class _Salvage:
+    """Copies the rows of a damaged database into an empty one."""
+
+    def __init__(self, old: sqlite3.Connection, new: sqlite3.Connection, keys: RowKeys) -> None:
+        self._old = old
+        self._new = new
+        self._keys = keys
+        self._slots = range(FIRST_SLOT, keys.slots)
+        self._unopened: list[tuple[int, bytes, bytes]] = []
+        self._failed_queries = 0
+
+    def run(self) -> None:
+        # Not by ``slot``: one changed letter in "INTEGER PRIMARY KEY" makes that an empty column.
+        self._copy(self._read("SELECT rowid, tag, sealed FROM items NOT INDEXED"))
+        unreadable = self._copy_singly() if self._failed_queries else []
+        # A row that is lost must read as damaged, not as absent: it may be an objection. The index has its tag.
+        self._failed_queries = 0
+        indexed = self._read("SELECT rowid, tag FROM items INDEXED BY by_tag ORDER BY tag")
+        self._keep_damaged((slot, tag, b"") for slot, tag in indexed if self._has_key(slot))
+        self._keep_damaged(self._unopened)
+        if self._failed_queries:
+            self._keep_damaged((slot, random(TAG_BYTES), b"") for slot in unreadable)
+        dead = (row for row in self._read("SELECT rowid FROM dead") if self._has_key(row[0]))
+        self._new.executemany("INSERT OR IGNORE INTO dead VALUES (?)", dead)
+        # The other notes are left out, so the node repeats its background work, and the next backup copies all rows.
+        notes = dict(self._read("SELECT name, value FROM notes NOT INDEXED"))
+        write_note(self._new, "identity", self._keys.identity)
+        for name, default in (("commits", self._keys.commits), ("overwritten", 0)):
+            # A file that is an old copy must still be noticed.
+            write_note(self._new, name, value if isinstance(value := notes.get(name.encode()), int) else default)
+
+    def _copy(self, rows: Iterable[tuple[int, bytes, bytes]]) -> None:
+        for slot, tag, sealed in rows:
+            if slot in self._slots:
+                try:
+                    name, _ = open_row(self._keys.key(slot), sealed)
+                except RowDamagedError:
+                    self._unopened.append((slot, tag, sealed))
+                else:
+                    keep_row(self._new, slot, tag_of(self._keys.index_key, name), name, sealed)
+
+    def _copy_singly(self) -> list[int]:
+        """Copy the rows behind a damaged page. Return the slots that cannot be read."""
+        unreadable = []
+        for slot in filter(self._has_key, self._slots):
+            if not self._new.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall():
+                before = self._failed_queries
+                self._copy(self._read("SELECT rowid, tag, sealed FROM items WHERE rowid = ?", slot))
+                unreadable += [slot] * (self._failed_queries > before)
+        return unreadable
+
+    def _keep_damaged(self, rows: Iterable[tuple[int, Any, Any]]) -> None:
+        """Add rows that do not open, unless their slot or their tag is there already."""
+        for slot, tag, sealed in rows:
+            if isinstance(tag, bytes) and len(tag) == TAG_BYTES:
+                row = slot, tag, sealed if isinstance(sealed, bytes) else b""
+                self._new.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", row)
+
+    def _has_key(self, slot: object) -> bool:
+        return isinstance(slot, int) and slot in self._slots and self._keys.key(slot) != NO_KEY
+
+    def _read(self, query: str, *values: int) -> Iterator[Any]:
+        """Yield the results of a query up to the first damage."""
+        try:
+            yield from self._old.execute(query, values)
+        except sqlite3.DatabaseError as error:
+            if not is_damage(error):
+                raise
+            self._failed_queries += 1

@@ -1,0 +1,82 @@
+"""Stores tombstones: encrypted marks that a member has erased a patient (``people.patient_erasure``).
+
+A home has those of all members in one file, and a folder of backups has a copy that all its sets share.
+All calls block on the disk.
+"""
+
+import os
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
+from storage.sqlite import FileSchema
+
+FILE = "tombstones.db"
+_SCHEMA = FileSchema(
+    "CREATE TABLE IF NOT EXISTS tombstones (member TEXT, id BLOB, content BLOB NOT NULL, PRIMARY KEY (member, id));",
+    journal="DELETE",
+)
+
+
+def id_of(tombstone: bytes) -> bytes:
+    """Return the id of an encrypted tombstone."""
+    return sha256(tombstone).digest()
+
+
+class TombstoneFile:
+    """The tombstones in one folder. None is ever removed. All methods may raise ``VaultUnreachableError``."""
+
+    def __init__(self, folder: Path) -> None:
+        """Use a folder. The file is created with the first tombstone."""
+        self._path = folder / FILE
+
+    def add(self, member: str, tombstones: Iterable[bytes]) -> None:
+        """Store those tombstones of a member that are missing, durably.
+
+        Raises:
+            VaultFullError: nothing changed.
+        """
+        if rows := [(member, id_of(each), each) for each in tombstones]:
+            with self._errors(), _SCHEMA.transaction(self._path) as file:
+                file.executemany("INSERT OR IGNORE INTO tombstones VALUES (?, ?, ?)", rows)
+
+    def of(self, member: str, after: bytes = b"", limit: int = -1) -> list[bytes]:
+        """Return a member's tombstones in the order of their ids, from behind one id."""
+        query = "SELECT content FROM tombstones WHERE member = ? AND id > ? ORDER BY id LIMIT ?"
+        return self._select(query, member, after, limit)
+
+    def summary(self, member: str) -> bytes:
+        """Return a digest that is equal for two files if they have the same tombstones of a member."""
+        return sha256(b"".join(self._select("SELECT id FROM tombstones WHERE member = ? ORDER BY id", member))).digest()
+
+    def size_bytes(self, member: str) -> int:
+        """Return how much space a member's tombstones take."""
+        return sum(self._select("SELECT sum(length(content)) FROM tombstones WHERE member = ? GROUP BY member", member))
+
+    def add_all(self, other: "TombstoneFile") -> None:
+        """Store all tombstones of another file that are missing here."""
+        for member in other._select("SELECT DISTINCT member FROM tombstones"):
+            self.add(member, other.of(member))
+
+    def _select(self, query: str, *values: str | bytes | int) -> list[Any]:
+        with self._errors():
+            # An empty file is being created at this moment.
+            if not self._path.exists() or not self._path.stat().st_size:
+                return []
+            # Only a writer can undo the transaction that a crash has left. Backups may be on a read-only disk.
+            is_writable = os.access(self._path, os.W_OK)
+            with closing(_SCHEMA.open(self._path) if is_writable else _SCHEMA.open_read_only(self._path)) as file:
+                return [value for (value,) in file.execute(query, values)]
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (sqlite3.Error, OSError) as error:
+            if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
+                raise VaultFullError(f"the disk of {self._path} is full") from None
+            raise VaultUnreachableError(f"{self._path} cannot be used: {error}") from None

@@ -1,0 +1,324 @@
+"""Stores ciphertexts: small ones as rows of the custody store, large ones in a folder or in a bucket.
+
+A blob is stored in pieces of 1 MiB, each with a checksum over its content, blob and position. So the vault finds damage
+before it returns data from any offset, without reading the rest. Only the data key can show that a content is the
+registered one (``node.hospital.records.inspection``).
+
+All calls block on a disk or a network, so callers in the event loop must use a thread.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from hashlib import blake2b
+from threading import Lock
+from types import TracebackType
+from typing import Protocol, Self, TypeVar
+
+from nacl.utils import random
+
+from caretrace.keys.encryption import BLOB_ID_BYTES
+from node.hospital.vault.errors import (
+    BlobDamagedError,
+    BlobNotFoundError,
+    RowDamagedError,
+)
+from node.hospital.vault.folder import BlobFolder
+from node.hospital.vault.rows import BLOB
+from node.hospital.vault.store import Store
+
+T = TypeVar("T")
+
+SMALL_BYTES_MAX = 64 << 10
+"""A blob up to this stored length is a row."""
+PIECE_BYTES = 1 << 20
+CHECKSUM_BYTES = 16
+STORED_PIECE_BYTES = PIECE_BYTES + CHECKSUM_BYTES
+
+
+class Writer(Protocol):
+    """Writes one file. The file exists once ``keep`` has returned. Without ``keep``, nothing of it stays."""
+
+    def write(self, data: bytes) -> None:
+        """Append bytes."""
+        ...
+
+    def keep(self) -> None:
+        """Make it durable, under its name."""
+        ...
+
+    def abandon(self) -> None:
+        """Remove what was written, unless it was kept."""
+        ...
+
+
+class BlobFiles(Protocol):
+    """Stores files under names that are never reused. Each call may raise ``VaultError``."""
+
+    def begin(self, name: str) -> Writer:
+        """Begin a file of any length."""
+        ...
+
+    def size_bytes(self, name: str) -> int:
+        """Return a file's length."""
+        ...
+
+    def read(self, name: str, offset: int, length_max: int) -> bytes:
+        """Return up to ``length_max`` bytes; fewer only at the end. A vault always reads whole pieces."""
+        ...
+
+    def remove(self, name: str) -> None:
+        """Remove a file for good. It is no error if the file is already gone."""
+        ...
+
+    def check(self) -> None:
+        """Raise ``VaultUnreachableError`` if the store cannot be used now. This changes nothing."""
+        ...
+
+    def require(self) -> None:
+        """Raise ``DiskMissingError`` if this is known to be the wrong place. This is fast."""
+        ...
+
+    def tidy(self) -> None:
+        """Remove the files of broken writers."""
+        ...
+
+
+class BlobWriter:
+    """Writes one blob. Without ``keep``, nothing of it stays."""
+
+    def __init__(self, blob: bytes, file: Writer) -> None:
+        """Write a blob's pieces to a file."""
+        self._blob = blob
+        self._file = file
+        self._waiting = bytearray()
+        self._pieces = 0
+        self._stored_bytes = 0
+        self.is_kept_file = False
+        """Whether it was kept, and is too long for a row."""
+
+    def __enter__(self) -> Self:
+        """Write, then ``keep``."""
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Remove the blob, unless it was kept."""
+        self.abandon()
+
+    def write(self, data: bytes) -> None:
+        """Append bytes.
+
+        Raises:
+            VaultFullError, VaultUnreachableError: nothing of it stays.
+        """
+        self._waiting += data
+        while len(self._waiting) >= PIECE_BYTES:
+            self._write_piece(bytes(self._waiting[:PIECE_BYTES]))
+            del self._waiting[:PIECE_BYTES]
+
+    def keep(self) -> None:
+        """Make the blob durable and available.
+
+        Raises:
+            VaultFullError, VaultUnreachableError: nothing of it stays.
+        """
+        if self._waiting:
+            self._write_piece(bytes(self._waiting))
+        self._file.keep()
+        self.is_kept_file = self._stored_bytes > SMALL_BYTES_MAX
+
+    def abandon(self) -> None:
+        """Remove what was written, unless it was kept."""
+        self._file.abandon()
+
+    def _write_piece(self, piece: bytes) -> None:
+        self._file.write(piece + _checksum(self._blob, self._pieces, piece))
+        self._pieces += 1
+        self._stored_bytes += len(piece) + CHECKSUM_BYTES
+
+
+def without_checksums(stored_bytes: int) -> int:
+    """Return the length of a ciphertext whose file or row has this length."""
+    return stored_bytes - CHECKSUM_BYTES * -(-stored_bytes // STORED_PIECE_BYTES)
+
+
+def row_of(blob: bytes) -> str:
+    """Return the name of a small blob's row."""
+    return f"{BLOB}-{blob.hex()}"
+
+
+class _RowOrFile:
+    """Keeps a blob in memory while it may become a row, and passes it on to a file once it is too long."""
+
+    def __init__(self, blob: bytes, store: Store, files: BlobFiles) -> None:
+        self._blob = blob
+        self._store = store
+        self._files = files
+        self._small = b""
+        self._file: Writer | None = None
+
+    def write(self, data: bytes) -> None:
+        self._small += data
+        if self._file or len(self._small) > SMALL_BYTES_MAX:
+            self._file = self._file or self._files.begin(self._blob.hex())
+            self._file.write(self._small)
+            self._small = b""
+
+    def keep(self) -> None:
+        if self._file:
+            self._file.keep()
+        else:
+            self._files.require()
+            self._store.change({row_of(self._blob): self._small})
+
+    def abandon(self) -> None:
+        if self._file:
+            self._file.abandon()
+
+
+class Vault:
+    """The ciphertexts of one member, by random ids that say nothing about their records.
+
+    Attributes:
+        moving: held while a blob is removed, or moved from one place to another.
+    """
+
+    def __init__(self, files: BlobFiles, store: Store | None = None) -> None:
+        """Keep small blobs in ``store``. Without one, as in a backup, all blobs are files."""
+        self.files = files
+        self.store = store
+        self.moving = Lock()
+
+    def begin(self) -> tuple[bytes, BlobWriter]:
+        """Begin a new blob. Return its id and its writer."""
+        blob = random(BLOB_ID_BYTES)
+        return blob, self.begin_again(blob)
+
+    def begin_again(self, blob: bytes) -> BlobWriter:
+        """Begin a blob under a given id: a new one, or that of a blob that was removed or lost."""
+        return BlobWriter(
+            blob, _RowOrFile(blob, self.store, self.files) if self.store else self.files.begin(blob.hex())
+        )
+
+    def size_bytes(self, blob: bytes) -> int:
+        """Return the length of a ciphertext.
+
+        Raises:
+            BlobNotFoundError: it is not here.
+            VaultUnreachableError: the store does not answer.
+        """
+        return without_checksums(self._find(blob, len, self.files.size_bytes))
+
+    def find_size_bytes(self, blob: bytes) -> int | None:
+        """Return the length of a ciphertext; None if it is not here.
+
+        Raises:
+            VaultUnreachableError: the store does not answer.
+        """
+        with suppress(BlobNotFoundError):
+            return self.size_bytes(blob)
+        return None
+
+    def read(self, blob: bytes, offset: int) -> bytes:
+        """Return the bytes of a ciphertext from an offset to the end of its piece, so at most 1 MiB.
+
+        The offset must be below the end of the ciphertext.
+
+        Raises:
+            BlobNotFoundError: it is not here.
+            BlobDamagedError: the bytes are not the ones that were written.
+            VaultUnreachableError: it cannot be read now.
+        """
+        number, start = divmod(offset, PIECE_BYTES)
+        place = number * STORED_PIECE_BYTES
+        stored = self._find(
+            blob, lambda row: row[place:], lambda name: self.files.read(name, place, STORED_PIECE_BYTES)
+        )
+        piece, checksum = stored[:-CHECKSUM_BYTES], stored[-CHECKSUM_BYTES:]
+        if len(piece) <= start or checksum != _checksum(blob, number, piece):
+            raise BlobDamagedError(f"the ciphertext {blob.hex()} is damaged in its MiB {number}")
+        return piece[start:]
+
+    def pieces(self, blob: bytes, size_bytes: int) -> Iterator[bytes]:
+        """Yield a whole ciphertext of this length.
+
+        Raises:
+            VaultError: as for ``read``. A shorter ciphertext counts as damaged.
+        """
+        offset = 0
+        while offset < size_bytes:
+            piece = self.read(blob, offset)
+            yield piece
+            offset += len(piece)
+
+    def copy_from(self, source: "Vault", blob: bytes, size_bytes: int) -> None:
+        """Copy a ciphertext from another vault under the same id, and check each byte.
+
+        Raises:
+            VaultError: the other vault does not have it complete, or no space is left. Nothing of it is stored.
+        """
+        with self.begin_again(blob) as file:
+            for piece in source.pieces(blob, size_bytes):
+                file.write(piece)
+            file.keep()
+
+    def remove(self, blob: bytes) -> None:
+        """Remove a ciphertext for good.
+
+        Raises:
+            VaultUnreachableError: it may still be there.
+        """
+        self.files.require()
+        with self.moving:
+            is_row = self.is_row(blob)
+            if self.store and is_row:
+                self.store.erase(row_of(blob))
+            # An interrupted migration leaves both. It never moves a blob out of a bucket.
+            if not is_row or isinstance(self.files, BlobFolder):
+                self.files.remove(blob.hex())
+
+    def is_row(self, blob: bytes) -> bool:
+        """Tell whether a blob is a row, damaged or not."""
+        try:
+            return self._row(blob) is not None
+        except BlobDamagedError:
+            return True
+
+    def _row(self, blob: bytes) -> bytes | None:
+        try:
+            return self.store.get(row_of(blob)) if self.store else None
+        except RowDamagedError as error:
+            raise BlobDamagedError(f"the ciphertext {blob.hex()} is damaged: {error}") from None
+
+    def _find(self, blob: bytes, of_row: Callable[[bytes], T], of_file: Callable[[str], T]) -> T:
+        if (row := self._row(blob)) is None:
+            try:
+                return of_file(blob.hex())
+            except BlobNotFoundError:
+                # The file may just have become a row.
+                if (row := self._row(blob)) is None:
+                    raise
+        return of_row(row)
+
+    def check(self) -> None:
+        """Check that the vault can be used.
+
+        Raises:
+            VaultUnreachableError: it cannot be used now, with the reason.
+        """
+        if self.store:
+            self.store.check()
+        self.files.check()
+
+    def tidy(self) -> None:
+        """Remove the files of broken writers. Only the process that writes may call this.
+
+        Raises:
+            VaultUnreachableError: some of it is still there.
+        """
+        self.files.tidy()
+
+
+def _checksum(blob: bytes, number: int, piece: bytes) -> bytes:
+    return blake2b(piece, digest_size=CHECKSUM_BYTES, key=blob, salt=number.to_bytes(8, "big")).digest()

@@ -1,0 +1,691 @@
+"""The rules about consents: grants, exclusions, care teams, and requests for a consent.
+
+``policy`` decides what consents permit.
+"""
+
+from collections.abc import Container, Sequence
+from datetime import date
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codec import Value, encode
+from caretrace.protocol.codes import ACTIONS, CATEGORIES, PURPOSES, ROLES
+from caretrace.protocol.consent import (
+    CARE_TEAM_SIZE_MAX,
+    CLOSING,
+    GRANTED_RECORDS_MAX,
+    GRANTEES_MAX,
+    PROVISIONS_MAX,
+    PROVISIONS_PER_GRANTEE_MAX,
+    AnswerRequest,
+    AskForConsent,
+    CareTeamChanged,
+    ChangeCareTeam,
+    ConsentGranted,
+    ConsentRequested,
+    ConsentRevoked,
+    EndExclusion,
+    Exclude,
+    ExclusionEnded,
+    ExclusionSet,
+    Grant,
+    Provision,
+    RequestDeclined,
+    RequestGranted,
+    Revoke,
+)
+from caretrace.protocol.declaring import Key, StateReader, Table, Writes
+from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    FOR_CARE_TEAM,
+    FOR_EVERYONE,
+    FOR_MEMBER,
+    FOR_PRACTITIONER,
+    FOR_STUDY,
+    MEMBER_KEYS,
+    MEMBERS,
+    PEOPLE,
+    RECORDS,
+    STUDIES,
+    ActiveConsent,
+    ConsentEntry,
+    Entry,
+    Practitioner,
+    acts_for,
+    load_active,
+    successors_of,
+)
+from node.ledger.contracts.rule import Call, Changes, ContractError, first_made, missing, rule
+from node.ledger.contracts.signers import (
+    DELEGATES,
+    DELEGATIONS,
+    FORMER_GUARDIANS,
+    GUARDIANS,
+    Acting,
+    acting_member,
+    acting_patient,
+    is_guardian,
+    is_recovery_confirmed,
+    is_unclaimed,
+    known_patient,
+    may_act,
+    signing_person,
+    signing_practitioner,
+)
+
+# --- Grants and exclusions --------------------------------------------------------------------------------------------
+
+
+@rule(Grant, makes=first_made)
+def grant(call: Call, state: StateReader) -> Changes:
+    """Grant somebody access to records of the signing patient."""
+    return _granted(call, state, call.arguments, acting_patient(call, state, call.arguments.patient, "consent"))
+
+
+def _granted(call: Call, state: StateReader, arguments: Grant, acting: Acting) -> Changes:
+    """Return the changes of a grant. It can be a call of its own, or the answer to a request.
+
+    Raises:
+        ContractError: the grant breaks a rule.
+    """
+    # During a key recovery, neither the lost key nor the new one may give anybody access.
+    if is_recovery_confirmed(state, acting.did, call.time_ms):
+        raise ContractError("recovery.under_way")
+    provision = arguments.provision
+    # A grant without a purpose would be valid for every purpose. The patient must say so explicitly.
+    if not provision.purposes:
+        raise ContractError("consent.purpose_empty", "provision.purposes")
+    if arguments.uses == 0:
+        raise ContractError("consent.uses_zero", "uses")
+    if arguments.records_max is not None and not 1 <= arguments.records_max <= GRANTED_RECORDS_MAX:
+        raise ContractError("consent.records_max", "records_max", most=GRANTED_RECORDS_MAX)
+    _check_provisions(provision, acting.did, call, state)
+    if not _permits_anything(provision):
+        raise ContractError("consent.grants_nothing", "provision.effect")
+    consent = derived_id(call.tx_id)
+    writes = _consent_writes(consent, arguments, acting, call, state)
+    return Changes(writes, (ConsentGranted(consent, acting.did, acting.delegate),))
+
+
+@rule(Exclude)
+def exclude(call: Call, state: StateReader) -> Changes:
+    """Exclude somebody from records of the signing patient, whatever consents permit.
+
+    With ``emergency``, also in emergencies.
+    """
+    arguments: Exclude = call.arguments
+    acting = acting_patient(call, state, arguments.patient, "consent")
+    if arguments.provision.effect != "deny":
+        raise ContractError("consent.excludes_nothing", "provision.effect")
+    _check_provisions(arguments.provision, acting.did, call, state)
+    if call.version >= 5 and acting.delegate:
+        check_guardians_exclusion(arguments, acting.delegate, state, call.time_s)
+    exclusion = derived_id(call.tx_id)
+    writes = _consent_writes(exclusion, arguments, acting, call, state)
+    return Changes(writes, (ExclusionSet(exclusion, acting.did, acting.delegate),))
+
+
+def is_closed_by_patient(state: StateReader, patient: bytes) -> bool:
+    """Tell whether a patient, or somebody who acts for them, has closed the whole file. No ledger rule asks this."""
+    entries = (CONSENTS.get(state, line.consent) for line in FOR_EVERYONE.get(state, patient) if line.is_exclusion)
+    return any(entry and entry.emergency and entry.provision == CLOSING for entry in entries)
+
+
+@rule(Revoke, lacks=missing(CONSENTS, lambda call: call.consent))
+def revoke(call: Call, state: StateReader) -> Changes:
+    """End a consent. Its entry stays, marked as ended, so that the trail shows both. Open permits end too."""
+    arguments: Revoke = call.arguments
+    ended, writes = _end_consent(arguments.consent, call, state, is_exclusion=False)
+    return Changes(writes, (ConsentRevoked(arguments.consent, *ended),))
+
+
+@rule(EndExclusion)
+def end_exclusion(call: Call, state: StateReader) -> Changes:
+    """End an exclusion."""
+    arguments: EndExclusion = call.arguments
+    ended, writes = _end_consent(arguments.exclusion, call, state, is_exclusion=True)
+    return Changes(writes, (ExclusionEnded(arguments.exclusion, *ended),))
+
+
+def _consent_writes(
+    consent: bytes, arguments: Grant | Exclude, acting: Acting, call: Call, state: StateReader
+) -> Writes:
+    did, patient, delegate = acting
+    provision, is_exclusion = arguments.provision, isinstance(arguments, Exclude)
+    uses, records_max = (None, None) if isinstance(arguments, Exclude) else (arguments.uses, arguments.records_max)
+    entry = ConsentEntry(
+        patient=did,
+        is_exclusion=is_exclusion,
+        emergency=isinstance(arguments, Exclude) and arguments.emergency,
+        provision=provision,
+        uses=uses,
+        records_max=records_max,
+        delegate=delegate,
+        dated=arguments.dated,
+        height=call.height,
+        time_ms=call.time_ms,
+        ended_ms=None,
+        previous=patient.newest_consent,
+    )
+    newest = replace(patient, newest_consent=consent)
+    writes = CONSENTS.put(entry, consent) | PEOPLE.put(newest, did)
+    line = ActiveConsent(
+        consent=consent,
+        is_exclusion=is_exclusion,
+        end_s=provision.period.end,
+        provision_count=_count_provisions(provision),
+    )
+    for key in _index_keys(did, provision):
+        lines = (*_unexpired(load_active(state, key), call.time_s), line)
+        _check_limits(lines, is_exclusion=is_exclusion, count_max=call.parameters.consents_per_grantee_max)
+        writes[key] = encode(lines)
+    return writes
+
+
+def _check_limits(lines: tuple[ActiveConsent, ...], *, is_exclusion: bool, count_max: int) -> None:
+    """Limit how many provisions validators have to read for one request.
+
+    Grants can never use up the space for exclusions.
+    """
+    provision_counts = [line.provision_count for line in lines if line.is_exclusion is is_exclusion]
+    if len(provision_counts) > count_max:
+        raise ContractError("consent.too_many", "provision", most=count_max)
+    if sum(provision_counts) > PROVISIONS_PER_GRANTEE_MAX:
+        raise ContractError("consent.too_many", "provision", provisions=PROVISIONS_PER_GRANTEE_MAX)
+
+
+def _end_consent(
+    consent: bytes, call: Call, state: StateReader, *, is_exclusion: bool
+) -> tuple[tuple[bytes, bytes | None], Writes]:
+    """End a consent or exclusion of the signing patient, of a delegate's patient, or of a hospital's former guardian.
+
+    Return the patient, who signed for them, and the writes. A hospital is named by its organisation key.
+    """
+    is_hospital = call.version >= 5 and MEMBER_KEYS.get(state, call.signers[0]) is not None
+    hospital = acting_member(call, state, position=0, count=1) if is_hospital else None
+    did = hospital.organisation_key if hospital else signing_person(call, state)[0]
+    field = "exclusion" if is_exclusion else "consent"
+    entry = CONSENTS.get(state, consent)
+    if entry is None or entry.is_exclusion is not is_exclusion:
+        raise ContractError("consent.not_found", field)
+    if hospital:
+        _check_hospital_may_end(entry, call, state, field)
+    elif entry.patient != did and not may_act(state, entry.patient, did, "consent", call.time_s):
+        raise ContractError("consent.not_yours", field)
+    if entry.ended_ms is not None:
+        code = "consent.exclusion_already_ended" if is_exclusion else "consent.already_revoked"
+        raise ContractError(code, field)
+    if is_exclusion and is_recovery_confirmed(state, entry.patient, call.time_ms):
+        raise ContractError("recovery.under_way", field)
+    if call.version >= 4:
+        check_delegate(call.arguments, did, state, call.time_s)
+    ended = replace(entry, ended_ms=call.time_ms)
+    writes = CONSENTS.put(ended, consent)
+    for key in _index_keys(entry.patient, entry.provision):
+        before = _unexpired(load_active(state, key), call.time_s)
+        lines = tuple(line for line in before if line.consent != consent)
+        writes[key] = encode(lines) if lines else None
+    return (entry.patient, None if entry.patient == did else did), writes
+
+
+def _unexpired(lines: tuple[ActiveConsent, ...], time_s: int) -> list[ActiveConsent]:
+    return [line for line in lines if line.end_s is None or line.end_s >= time_s]
+
+
+def _index_keys(patient: bytes, provision: Provision) -> list[bytes]:
+    """Return the lists that a consent belongs to: those of the grantees that its root names.
+
+    If the root names nobody, it is in the list for everybody, and the provisions below it may still name people.
+    """
+    keys: dict[bytes, None] = {}  # Each key once, in order.
+    for practitioner in provision.practitioners:
+        keys[FOR_PRACTITIONER.key(patient, practitioner)] = None
+    for member_or_role in provision.members + provision.roles:
+        keys[FOR_MEMBER.key(patient, member_or_role.partition("/")[0])] = None
+    for team in provision.care_teams:
+        keys[FOR_CARE_TEAM.key(team)] = None
+    for study in provision.studies:
+        keys[FOR_STUDY.key(patient, study)] = None
+    if len(keys) > GRANTEES_MAX:
+        raise ContractError("consent.too_many_grantees", "provision", most=GRANTEES_MAX)
+    return list(keys) or [FOR_EVERYONE.key(patient)]
+
+
+# --- Checking provisions ----------------------------------------------------------------------------------------------
+
+
+def _check_provisions(root: Provision, patient: bytes, call: Call, state: StateReader) -> None:
+    """Check the tree of provisions in a patient's call: its root, and then each provision.
+
+    Raises:
+        ContractError: names the position and the broken rule.
+    """
+    if root.period.end is not None and root.period.end < call.time_s:
+        raise ContractError("consent.period_over", "provision.period.end")
+    if _count_provisions(root) > PROVISIONS_MAX:
+        raise ContractError("consent.too_many_provisions", "provision", most=PROVISIONS_MAX)
+    _check_provision(root, "provision", patient, call.version, state)
+
+
+def _permits_anything(provision: Provision) -> bool:
+    """Tell whether a provision, or one inside it, is a permit."""
+    return provision.effect == "permit" or any(map(_permits_anything, provision.provisions))
+
+
+def _count_provisions(provision: Provision) -> int:
+    """Return the number of provisions in the tree."""
+    return 1 + sum(map(_count_provisions, provision.provisions)) if provision.provisions else 1
+
+
+def check_categories(categories: Sequence[str], where: str, version: int) -> None:
+    """Check that a protocol version knows record categories; ``where`` begins the name of the argument.
+
+    Raises:
+        ContractError: names the position.
+    """
+    for place, category in enumerate(categories):
+        if category not in CATEGORIES or CATEGORIES[category].since > version:
+            raise ContractError("category.unknown", f"{where}categories[{place}]")
+
+
+def _check_provision(provision: Provision, where: str, patient: bytes, version: int, state: StateReader) -> None:
+    _check_periods(provision, where)
+    _check_known(provision.purposes, PURPOSES, "purpose.unknown", where, "purposes")
+    check_categories(provision.categories, f"{where}.", version)
+    _check_known(provision.actions, ACTIONS, "action.unknown", where, "actions")
+    if provision.members or provision.roles:
+        _check_members(provision, where, state)
+    for place, team in enumerate(provision.care_teams):
+        known = CARE_TEAMS.get(state, team)
+        if known is None or known.patient != patient:
+            raise ContractError("team.not_found", f"{where}.care_teams[{place}]")
+    for place, study in enumerate(provision.studies):
+        if STUDIES.get(state, study) is None:
+            raise ContractError("study.not_found", f"{where}.studies[{place}]")
+    for place, record in enumerate(provision.records):
+        entry = RECORDS.get(state, record)
+        if entry is None or entry.patient != patient:
+            raise ContractError("record.not_found", f"{where}.records[{place}]")
+    for place, child in enumerate(provision.provisions):
+        _check_provision(child, f"{where}.provisions[{place}]", patient, version, state)
+
+
+def _check_periods(provision: Provision, where: str) -> None:
+    period, days = provision.period, provision.days
+    if period.start is not None and period.end is not None and period.start > period.end:
+        raise ContractError("consent.period_reversed", f"{where}.period.end")
+    if days.start is not None and days.end is not None and days.start > days.end:
+        raise ContractError("consent.period_reversed", f"{where}.days.end")
+    if days.start is not None and not _is_day(days.start):
+        raise ContractError("consent.no_such_day", f"{where}.days.start")
+    if days.end is not None and not _is_day(days.end):
+        raise ContractError("consent.no_such_day", f"{where}.days.end")
+
+
+def _is_day(day: int) -> bool:
+    try:
+        date(day // 10_000, day // 100 % 100, day % 100)
+    except (ValueError, OverflowError):
+        return False
+    return True
+
+
+def _check_members(provision: Provision, where: str, state: StateReader) -> None:
+    roles = [role.partition("/") for role in provision.roles]
+    _check_known([role for _, _, role in roles], ROLES, "role.unknown", where, "roles")
+    for field, names in (("members", provision.members), ("roles", [member for member, _, _ in roles])):
+        for place, name in enumerate(names):
+            if MEMBERS.get(state, name) is None:
+                raise ContractError("member.unknown", f"{where}.{field}[{place}]")
+
+
+def _check_known(values: Sequence[str], table: Container[str], code: str, where: str, field: str) -> None:
+    for place, value in enumerate(values):
+        if value not in table:
+            raise ContractError(code, f"{where}.{field}[{place}]")
+
+
+# --- Care teams -------------------------------------------------------------------------------------------------------
+
+
+CARE_TEAMS_MAX = 8
+
+
+class CareTeamEntry(Entry, frozen=True):
+    """A patient's care team: its present members, and the time of the last change."""
+
+    patient: bytes
+    practitioners: tuple[bytes, ...]
+    time_ms: int
+
+
+CARE_TEAMS = Table(Key("care-team").by_id("team"), CareTeamEntry, "A care team")
+CARE_TEAM_LISTS = Table(
+    Key("care-teams").by_id("patient"),
+    tuple[bytes, ...],
+    "The ids of a patient's care teams that have members",
+    default=(),
+)
+
+
+def load_care_teams_with(state: StateReader, patient: bytes, practitioner: bytes) -> tuple[bytes, ...]:
+    """Return the care teams of a patient that a practitioner belongs to."""
+    teams = CARE_TEAM_LISTS.get(state, patient)
+    return teams and tuple(
+        team for team in teams if (entry := CARE_TEAMS.get(state, team)) and practitioner in entry.practitioners
+    )
+
+
+@rule(ChangeCareTeam, makes=first_made, lacks=missing(CARE_TEAMS, lambda call: call.team))
+def change_care_team(call: Call, state: StateReader) -> Changes:
+    """Add practitioners to a care team of the signing patient, or remove them. Without ``team``, create a team.
+
+    New members can use the team's consents at once. Those who leave cannot use them any more, and their open permits
+    end too. This rule does not check enrolments, because every request to read does.
+    """
+    arguments: ChangeCareTeam = call.arguments
+    acting = acting_patient(call, state, arguments.patient, "care-team")
+    # During a key recovery, neither the lost key nor the new one may give anybody access.
+    if arguments.joining and is_recovery_confirmed(state, acting.did, call.time_ms):
+        raise ContractError("recovery.under_way", "joining")
+    team = derived_id(call.tx_id) if arguments.team is None else arguments.team
+    before: tuple[bytes, ...] = ()
+    if arguments.team is not None:
+        entry = CARE_TEAMS.get(state, team)
+        if entry is None or entry.patient != acting.did:
+            raise ContractError("team.not_found", "team")
+        before = entry.practitioners
+    after = _changed_team(before, arguments)
+    if call.version >= 4 and acting.delegate:
+        check_delegate(arguments, acting.delegate, state, call.time_s)
+    teams = CARE_TEAM_LISTS.get(state, acting.did)
+    if not after:
+        teams = tuple(each for each in teams if each != team)
+    elif team not in teams:
+        teams = (*teams, team)
+    if len(teams) > CARE_TEAMS_MAX:
+        raise ContractError("team.too_many", "team", most=CARE_TEAMS_MAX)
+    writes = CARE_TEAMS.put(CareTeamEntry(acting.did, after, call.time_ms), team) | CARE_TEAM_LISTS.put(
+        teams or None, acting.did
+    )
+    joined = tuple(each for each in after if each not in before)
+    left = tuple(each for each in before if each not in after)
+    return Changes(writes, (CareTeamChanged(team, acting.did, joined, left, acting.delegate),))
+
+
+def _changed_team(before: tuple[bytes, ...], arguments: ChangeCareTeam) -> tuple[bytes, ...]:
+    stay = [each for each in before if each not in arguments.leaving]
+    after = tuple(dict.fromkeys((*stay, *arguments.joining)))
+    if set(after) == set(before):
+        raise ContractError("team.same", "joining")
+    if len(after) > CARE_TEAM_SIZE_MAX:
+        raise ContractError("team.too_large", "joining", most=CARE_TEAM_SIZE_MAX)
+    return after
+
+
+# --- Exclusions that bind delegates -----------------------------------------------------------------------------------
+
+
+def check_delegate(arguments: Value, signer: bytes, state: StateReader, time_s: int) -> None:
+    """Check that a delegate's call does not get around an exclusion. This is a rule from protocol version 4 on.
+
+    Raises:
+        ContractError: only the patient may make this call.
+    """
+    if isinstance(arguments, EndExclusion):
+        entry = CONSENTS.get(state, arguments.exclusion)
+        is_ending = entry and entry.is_exclusion and may_act(state, entry.patient, signer, "consent", time_s)
+        if entry and is_ending and _binds_delegates(entry, signer, state):
+            raise ContractError("consent.binds_delegate", "exclusion")
+    elif isinstance(arguments, ChangeCareTeam) and arguments.team is not None:
+        team = CARE_TEAMS.get(state, arguments.team)
+        if team is None or not may_act(state, team.patient, signer, "care-team", time_s):
+            return
+        is_leaving = signer in arguments.leaving and signer in team.practitioners
+        if is_leaving and _has_exclusion(FOR_CARE_TEAM.get(state, arguments.team), time_s):
+            raise ContractError("consent.binds_delegate", "leaving")
+        # Attack: a friend joins a team, and reads by the patient's own grant what she has hidden from the delegate.
+        is_adding = not {*arguments.joining} <= {*team.practitioners}
+        if is_adding and _has_exclusion(FOR_PRACTITIONER.get(state, team.patient, signer), time_s):
+            raise ContractError("consent.binds_delegate", "joining")
+
+
+def _binds_delegates(exclusion: ConsentEntry, signer: bytes, state: StateReader) -> bool:
+    """Tell whether an exclusion applies to the signing delegate, or names another delegate.
+
+    Attack: two relatives end each other's exclusions. So a delegate frees another one only from an exclusion that they
+    made themselves: a guardian's patient could not end it.
+    """
+    patient = exclusion.patient
+    bound = (signer,) if exclusion.delegate == signer else DELEGATES.get(state, patient)
+    keys = {FOR_PRACTITIONER.key(patient, each) for each in bound}
+    if isinstance(person := PEOPLE.get(state, signer), Practitioner):
+        keys |= {FOR_MEMBER.key(patient, name) for name in (person.member, *successors_of(person.member, state))}
+        keys |= {FOR_EVERYONE.key(patient), *map(FOR_CARE_TEAM.key, load_care_teams_with(state, patient, signer))}
+    return not keys.isdisjoint(_index_keys(patient, exclusion.provision))
+
+
+def _has_exclusion(lines: tuple[ActiveConsent, ...], time_s: int) -> bool:
+    return any(line.is_exclusion for line in _unexpired(lines, time_s))
+
+
+# --- The rules that guardians make ------------------------------------------------------------------------------------
+# A guardian's patient may be unable to end a rule. So from protocol version 5 on, no guardian excludes another one, and
+# a hospital can end what a guardian has left behind.
+
+
+def check_guardians_exclusion(arguments: Exclude, signer: bytes, state: StateReader, time_s: int) -> None:
+    """Check that a guardian's exclusion names no other guardian of the patient.
+
+    Raises:
+        ContractError: it does.
+    """
+    patient = arguments.patient
+    if (
+        patient
+        and is_guardian(state, patient, signer)
+        and _names_guardian(arguments.provision, patient, signer, state, time_s)
+    ):
+        raise ContractError("guardian.excluded", "provision.practitioners")
+
+
+def _names_guardian(provision: Provision, patient: bytes, author: bytes, state: StateReader, time_s: int) -> bool:
+    return any(did != author and _is_guardian_now(state, patient, did, time_s) for did in provision.practitioners)
+
+
+def _is_guardian_now(state: StateReader, patient: bytes, did: bytes, time_s: int) -> bool:
+    entry = DELEGATIONS.get(state, patient, did)
+    return is_guardian(state, patient, did) and entry is not None and time_s <= entry.until_s
+
+
+def _check_hospital_may_end(entry: ConsentEntry, call: Call, state: StateReader, field: str) -> None:
+    """Check that the paying member had attested the guardian who made a rule, and that the guardianship is over.
+
+    An exclusion of another guardian can be ended at once: it is older than this version, or than their appointment.
+    """
+    patient, author = entry.patient, entry.delegate
+    if author is None:
+        raise ContractError("guardian.rule_stays", field)
+    attested = GUARDIANS.get(state, patient, author) or FORMER_GUARDIANS.get(state, patient, author)
+    # Earlier versions kept no former guardians. But a patient without a key has had no other delegates.
+    if not attested and is_unclaimed(state, patient):
+        attested = (known_patient(state, patient).member,)
+    is_lockout = entry.is_exclusion and _names_guardian(entry.provision, patient, author, state, call.time_s)
+    is_over = not _is_guardian_now(state, patient, author, call.time_s)
+    if not any(acts_for(call.payer, member, state) for member in attested) or not (is_over or is_lockout):
+        raise ContractError("guardian.rule_stays", field)
+
+
+# --- Requests for a consent -------------------------------------------------------------------------------------------
+# Attack: a member's practitioners send a patient so many requests that she stops reading them. So each practitioner can
+# have one open request to a patient, and each member only a few. After a refusal, the practitioner has to wait until
+# the request would have expired.
+
+
+REQUEST_LIFETIME_MS = 14 * 24 * 3600 * 1000
+REQUEST_PLACE_MS_MIN = 24 * 3600 * 1000
+PENDING_REQUESTS_MAX = 64
+REQUESTS_PER_MEMBER_MAX = 8
+
+
+class RequestEntry(Entry, frozen=True, kw_only=True):
+    """A request: the patient, the practitioner, the content, the time limit, and the answer with the consent."""
+
+    patient: bytes
+    practitioner: bytes
+    member: str
+    purpose: str
+    categories: tuple[str, ...]
+    until_s: int
+    height: int
+    time_ms: int
+    ends_ms: int
+    transaction: bytes
+    answered_ms: int | None
+    delegate: bytes | None
+    consent: bytes | None
+
+
+class PendingRequest(Entry, frozen=True, kw_only=True):
+    """A line in a person's list: a request that uses up a place until a certain time."""
+
+    request: bytes
+    practitioner: bytes
+    member: str
+    ends_ms: int
+
+
+REQUESTS = Table(Key("request").by_id("request"), RequestEntry, "A practitioner's request for a consent")
+PENDING_REQUESTS = Table(
+    Key("pending-requests").by_id("person"),
+    tuple[PendingRequest, ...],
+    "The requests that a practitioner waits for, or that a patient has not granted; some may have ended",
+    default=(),
+)
+REQUEST_COUNTS = Table(
+    Key("request-count").by_id("person"),
+    int,
+    "How many requests a patient has got, or a practitioner has made",
+    default=0,
+)
+REQUEST_PLACES = Table(
+    Key("request-place").by_id("person").by_number("number"), bytes, "The id of such a request, counted from 0"
+)
+
+
+@rule(AskForConsent)
+def ask_for_consent(call: Call, state: StateReader) -> Changes:
+    """Ask a patient for a consent. The practitioner signs. The patient can answer for up to 14 days."""
+    arguments: AskForConsent = call.arguments
+    did, person = signing_practitioner(call, state)
+    known_patient(state, arguments.patient)
+    if arguments.purpose not in PURPOSES:
+        raise ContractError("purpose.unknown", "purpose")
+    check_categories(arguments.categories, "", call.version)
+    if arguments.until_s < call.time_s:
+        raise ContractError("consent.period_over", "until_s")
+    _check_pending_requests(state, did, person.member, arguments.patient, call.time_ms)
+    request = derived_id(call.tx_id)
+    entry = RequestEntry(
+        patient=arguments.patient,
+        practitioner=did,
+        member=person.member,
+        purpose=arguments.purpose,
+        categories=arguments.categories,
+        until_s=arguments.until_s,
+        height=call.height,
+        time_ms=call.time_ms,
+        ends_ms=min(call.time_ms + REQUEST_LIFETIME_MS, arguments.until_s * 1000 + 999),
+        transaction=call.tx_id,
+        answered_ms=None,
+        delegate=None,
+        consent=None,
+    )
+    event = ConsentRequested(
+        request=request,
+        patient=entry.patient,
+        practitioner=did,
+        member=entry.member,
+        purpose=entry.purpose,
+        categories=entry.categories,
+        until_s=entry.until_s,
+        ends_ms=entry.ends_ms,
+    )
+    return Changes(REQUESTS.put(entry, request) | _with_request(state, request, entry, call.time_ms), (event,))
+
+
+@rule(AnswerRequest, makes=first_made)
+def answer_request(call: Call, state: StateReader) -> Changes:
+    """Answer a request. The patient signs, or a delegate who may grant. A positive answer also grants the consent."""
+    arguments: AnswerRequest = call.arguments
+    entry = REQUESTS.get(state, arguments.request)
+    if entry is None:
+        raise ContractError("request.not_found", "request")
+    acting = _answering(call, state, entry)
+    if entry.answered_ms is not None:
+        raise ContractError("request.answered", "request")
+    if call.time_ms > entry.ends_ms:
+        raise ContractError("request.over", "request")
+    answered = replace(entry, answered_ms=call.time_ms, delegate=acting.delegate)
+    writes = _without_request(state, entry.practitioner, arguments.request, call.time_ms)
+    about = (arguments.request, entry.patient, entry.practitioner)
+    if arguments.grant is None:
+        # The request keeps its place in the patient's list, so after a refusal the practitioner has to wait.
+        return Changes(writes | REQUESTS.put(answered, arguments.request), (RequestDeclined(*about, acting.delegate),))
+    if entry.practitioner not in arguments.grant.provision.practitioners:
+        raise ContractError("request.grants_another", "grant.provision.practitioners")
+    # The patient was told another hospital than the one that would receive the records.
+    if (asking := PEOPLE.get(state, entry.practitioner)) is not None and asking.member != entry.member:
+        raise ContractError("identity.moved", "request")
+    changes = _granted(call, state, arguments.grant, acting)
+    consent = derived_id(call.tx_id)
+    writes |= REQUESTS.put(replace(answered, consent=consent), arguments.request)
+    writes |= _without_request(state, entry.patient, arguments.request, call.time_ms)
+    return Changes(changes.writes | writes, (*changes.events, RequestGranted(*about, consent)))
+
+
+def _answering(call: Call, state: StateReader, entry: RequestEntry) -> Acting:
+    """Return who answers a request, in the form in which a grant names the patient."""
+    arguments: AnswerRequest = call.arguments
+    did, _ = signing_person(call, state)
+    named = None if did == entry.patient else entry.patient
+    acting = acting_patient(call, state, arguments.grant.patient if arguments.grant else named, "consent")
+    if acting.did != entry.patient:
+        raise ContractError("request.not_yours", "request")
+    return acting
+
+
+def _check_pending_requests(state: StateReader, practitioner: bytes, member: str, patient: bytes, time_ms: int) -> None:
+    others, own = _pending_requests(state, patient, time_ms), _pending_requests(state, practitioner, time_ms)
+    if any(line.practitioner == practitioner for line in others):
+        raise ContractError("request.made_before", "patient")
+    if sum(line.member == member for line in others) >= REQUESTS_PER_MEMBER_MAX:
+        raise ContractError("request.too_many", "patient", most=REQUESTS_PER_MEMBER_MAX)
+    if max(len(others), len(own)) >= PENDING_REQUESTS_MAX:
+        raise ContractError("request.too_many", "patient", most=PENDING_REQUESTS_MAX)
+
+
+def _pending_requests(state: StateReader, person: bytes, time_ms: int) -> tuple[PendingRequest, ...]:
+    return tuple(line for line in PENDING_REQUESTS.get(state, person) if time_ms <= line.ends_ms)
+
+
+def _with_request(state: StateReader, request: bytes, entry: RequestEntry, time_ms: int) -> Writes:
+    # Attack: a practitioner asks for a consent of one second, again and again.
+    line = PendingRequest(
+        request=request,
+        practitioner=entry.practitioner,
+        member=entry.member,
+        ends_ms=max(entry.ends_ms, time_ms + REQUEST_PLACE_MS_MIN),
+    )
+    writes: Writes = {}
+    for person in (entry.patient, entry.practitioner):
+        number = REQUEST_COUNTS.get(state, person)
+        writes |= REQUEST_PLACES.put(request, person, number) | REQUEST_COUNTS.put(number + 1, person)
+        writes |= PENDING_REQUESTS.put((*_pending_requests(state, person, time_ms), line), person)
+    return writes
+
+
+def _without_request(state: StateReader, person: bytes, request: bytes, time_ms: int) -> Writes:
+    left = tuple(line for line in _pending_requests(state, person, time_ms) if line.request != request)
+    return PENDING_REQUESTS.put(left or None, person)

@@ -1,0 +1,465 @@
+"""The rules about emergencies: a practitioner reads without consent, and another member reviews it."""
+
+from collections.abc import Set as AbstractSet
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import EMERGENCY_CATEGORIES, EMERGENCY_PURPOSE, EMERGENCY_REASONS, EMERGENCY_ROLES
+from caretrace.protocol.declaring import Key, StateReader, Table, Writes
+from caretrace.protocol.emergency import (
+    VOUCH_S,
+    EmergencyDenied,
+    EmergencyOpened,
+    EmergencyReviewed,
+    EmergencyVouched,
+    NoticeGiven,
+    OpenEmergency,
+    OpenEmergencyByLogin,
+    ReviewCase,
+    Verdict,
+    Vouch,
+)
+from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBER_NAMES,
+    PEOPLE,
+    Entry,
+    Patient,
+    Practitioner,
+    acts_for,
+    all_names,
+    are_one,
+    load_member,
+    present_name,
+)
+from node.ledger.contracts.policy import Request
+from node.ledger.contracts.rule import Call, Changes, ContractError, first_made, missing, rule
+from node.ledger.contracts.signers import (
+    KEPT_KEYS,
+    acting_member,
+    acting_names,
+    check_login,
+    known_patient,
+    load_speaker,
+    person_behind,
+    signing_person,
+    validity,
+)
+from node.ledger.contracts.treatment import TREATING, has_others_treating, others_treating, treats
+
+# --- Cases ------------------------------------------------------------------------------------------------------------
+
+
+OPEN_CASES_MAX = 64
+
+
+class EmergencyEntry(Entry, frozen=True, kw_only=True):
+    """An emergency: the patient, the practitioner, the reason, the second signer, the end, and its review."""
+
+    patient: bytes
+    practitioner: bytes
+    member: str
+    reason: str
+    categories: tuple[str, ...]
+    second: bytes | None
+    height: int
+    time_ms: int
+    until_ms: int
+    review_by_ms: int
+    transaction: bytes
+    verdict: Verdict | None
+    reviewer: str | None
+    reviewed_ms: int | None
+
+
+class OpenCase(Entry, frozen=True):
+    """A line in a practitioner's list: an emergency without a review, and the time by which it should be reviewed."""
+
+    case: bytes
+    review_by_ms: int
+
+
+CASES = Table(Key("case").by_id("case"), EmergencyEntry, "An emergency")
+OPEN_CASES = Table(
+    Key("open-cases").by_id("practitioner"),
+    tuple[OpenCase, ...],
+    "A practitioner's emergencies that are not reviewed yet, the oldest first",
+    default=(),
+)
+OPEN_CASE_COUNTS = Table(
+    Key("open-case-count").by_name("member"),
+    int,
+    "How many emergencies of a member's practitioners are not reviewed yet",
+    default=0,
+)
+CASE_COUNTS = Table(
+    Key("case-count").by_id("subject"),
+    int,
+    "How many emergencies concern a person, or a member by its organisation key",
+    default=0,
+)
+CASE_PLACES = Table(
+    Key("case-place").by_id("subject").by_number("number"),
+    bytes,
+    "The id of an emergency that concerns a person or a member, counted from 0",
+)
+
+
+def load_case_place(state: StateReader, subject: bytes, number: int) -> bytes:
+    """Return the id of an emergency by its number among those that concern a person or a member."""
+    case = CASE_PLACES.get(state, subject, number)
+    assert case is not None, "the list has as many entries as the count says"
+    return case
+
+
+def _listed(state: StateReader, case: bytes, subjects: tuple[bytes, ...]) -> Writes:
+    """Return the writes that add an emergency to the lists of everybody whom it concerns."""
+    writes: Writes = {}
+    for subject in dict.fromkeys(subjects):
+        number = CASE_COUNTS.get(state, subject)
+        writes |= CASE_PLACES.put(case, subject, number)
+        writes |= CASE_COUNTS.put(number + 1, subject)
+    return writes
+
+
+def _awaiting_review(state: StateReader, case: bytes, entry: EmergencyEntry) -> Writes:
+    """Return the writes that add an emergency to those waiting for a review.
+
+    From protocol version 3 on, it opens even if its practitioner's list is full. Then only its member counts it.
+    """
+    lines = (*OPEN_CASES.get(state, entry.practitioner), OpenCase(case, entry.review_by_ms))[:OPEN_CASES_MAX]
+    count = OPEN_CASE_COUNTS.get(state, entry.member) + 1
+    return OPEN_CASES.put(lines, entry.practitioner) | OPEN_CASE_COUNTS.put(count, entry.member)
+
+
+def _reviewed(
+    state: StateReader, case: bytes, entry: EmergencyEntry, verdict: Verdict, reviewer: str, time_ms: int
+) -> Writes:
+    """Return the writes that store a review, and remove the emergency from those waiting."""
+    lines = tuple(line for line in OPEN_CASES.get(state, entry.practitioner) if line.case != case)
+    count = OPEN_CASE_COUNTS.get(state, entry.member) - 1
+    after = replace(entry, verdict=verdict, reviewer=reviewer, reviewed_ms=time_ms)
+    return (
+        CASES.put(after, case)
+        | OPEN_CASES.put(lines or None, entry.practitioner)
+        | OPEN_CASE_COUNTS.put(count or None, entry.member)
+    )
+
+
+def permits(case: EmergencyEntry, time_ms: int) -> bool:
+    """Tell whether an emergency permits readings at a time."""
+    return time_ms <= case.until_ms and case.verdict != "unjustified"
+
+
+def uncitable(case: EmergencyEntry, asked: Request, patient: bytes, categories: AbstractSet[str], time_ms: int) -> str:
+    """Return why a reading may not cite an emergency at this time, as a code; empty if it may."""
+    if case.practitioner != asked.practitioner:
+        return "case.not_yours"
+    if case.member != asked.member:
+        return "identity.moved"
+    if case.patient != patient:
+        return "case.other_patient"
+    if not permits(case, time_ms):
+        return "case.over"
+    if asked.purpose != EMERGENCY_PURPOSE:
+        return "case.purpose_other"
+    return "" if categories <= set(case.categories) else "case.category_other"
+
+
+# --- Opening and review -----------------------------------------------------------------------------------------------
+
+
+EMERGENCY_SIGNERS_MAX = 2
+# An outcome has 8 KiB. A notice takes up to 116 bytes, and everything else in an emergency's outcome up to 1,100.
+NOTICES_MAX = 60
+
+
+@rule(
+    OpenEmergencyByLogin,
+    makes=first_made,
+    patient_asked_about=lambda call, _: call.patient,
+    in_emergency=lambda *_: True,
+)
+@rule(
+    OpenEmergency,
+    makes=first_made,
+    patient_asked_about=lambda call, _: call.patient,
+    in_emergency=lambda *_: True,
+)
+def open_case(call: Call, state: StateReader) -> Changes:
+    """Open an emergency: for ``case_s`` seconds, the signing practitioner may read some categories of one patient.
+
+    The same outcome informs the patient, the practitioner's member, the sponsor and the custodians.
+    ``_require_no_second`` decides whether a clinician of another member must agree.
+    """
+    arguments: OpenEmergency = call.arguments
+    if len(call.signers) > EMERGENCY_SIGNERS_MAX:
+        raise ContractError("signers.count", "signers", most=EMERGENCY_SIGNERS_MAX, given=len(call.signers))
+    did, person = person_behind(call.signers[0], state)
+    check_login(call, state, did)
+    if arguments.reason not in EMERGENCY_REASONS:
+        raise ContractError("reason.unknown", "reason")
+    if call.version >= 1 and not arguments.words:
+        raise ContractError("emergency.words_missing", "words")
+    for place, category in enumerate(arguments.categories):
+        if category not in EMERGENCY_CATEGORIES:
+            raise ContractError("emergency.category", f"categories[{place}]")
+    patient = known_patient(state, arguments.patient)
+    denied = EmergencyDenied(arguments.patient, did, person.member, arguments.reason)
+    code = why_unfit(person, call.time_s, state)
+    if code:
+        raise ContractError(code, "signers", events=(denied,))
+    if call.version < 3 and len(OPEN_CASES.get(state, did)) >= OPEN_CASES_MAX:
+        raise ContractError("emergency.too_many", "signers", events=(denied,), most=OPEN_CASES_MAX)
+    second = _find_second(call, state, denied)
+    if second is None:
+        _require_no_second(call, state, did, person.member, denied)
+    case = derived_id(call.tx_id)
+    parameters = call.parameters
+    entry = EmergencyEntry(
+        patient=arguments.patient,
+        practitioner=did,
+        member=person.member,
+        reason=arguments.reason,
+        categories=arguments.categories or EMERGENCY_CATEGORIES,
+        second=second,
+        height=call.height,
+        time_ms=call.time_ms,
+        until_ms=call.time_ms + parameters.case_s * 1000,
+        review_by_ms=call.time_ms + parameters.case_review_s * 1000,
+        transaction=call.tx_id,
+        verdict=None,
+        reviewer=None,
+        reviewed_ms=None,
+    )
+    return _opened(case, entry, patient.member, call.version, state)
+
+
+def _opened(case: bytes, entry: EmergencyEntry, sponsor: str, version: int, state: StateReader) -> Changes:
+    # Under older versions, nobody is told who may review an emergency about a patient whom only this member knows.
+    judges = reviewers_of(entry, state) if version >= 2 else ()
+    told = _notices(case, (entry.member, sponsor, *CUSTODIANS.get(state, entry.patient), *judges), state)
+    subjects = (entry.patient, entry.practitioner, *(notice.organisation_key for notice in told))
+    writes = CASES.put(entry, case)
+    writes |= _awaiting_review(state, case, entry) | _listed(state, case, subjects) | _after_opening(entry, state)
+    event = EmergencyOpened(
+        case=case,
+        patient=entry.patient,
+        practitioner=entry.practitioner,
+        member=entry.member,
+        reason=entry.reason,
+        categories=entry.categories,
+        second=entry.second,
+        until_ms=entry.until_ms,
+        review_by_ms=entry.review_by_ms,
+    )
+    return Changes(writes, (event, *told))
+
+
+@rule(ReviewCase, lacks=missing(CASES, lambda call: call.case))
+def review(call: Call, state: StateReader) -> Changes:
+    """Review an emergency. A custodian or the sponsor may do this, but never the practitioner's own member.
+
+    An unjustified emergency permits nothing any more, and its open permits end. From protocol version 3 on, the
+    next emergencies of its practitioner and its member need a second hospital. Those that are open go on.
+    """
+    arguments: ReviewCase = call.arguments
+    acting_member(call, state, position=0, count=1)
+    entry = CASES.get(state, arguments.case)
+    if entry is None:
+        raise ContractError("case.not_found", "case")
+    if acts_for(call.payer, entry.member, state):
+        raise ContractError("case.own_member", "payer")
+    if entry.verdict is not None:
+        assert entry.reviewer is not None, "a verdict has a reviewer"
+        raise ContractError("case.already_reviewed", "case", reviewer=entry.reviewer, verdict=entry.verdict)
+    if call.payer not in reviewers_of(entry, state):
+        raise ContractError("case.not_reviewer", "payer")
+    writes = _reviewed(state, arguments.case, entry, arguments.verdict, call.payer, call.time_ms)
+    if call.version >= 3:
+        writes |= _after_verdict(arguments.case, entry, arguments.verdict, state)
+    event = EmergencyReviewed(
+        arguments.case, entry.patient, entry.practitioner, entry.member, call.payer, arguments.verdict
+    )
+    return Changes(writes, (event, *_notices(arguments.case, (entry.member, call.payer), state)))
+
+
+def reviewers_of(entry: EmergencyEntry, state: StateReader) -> tuple[str, ...]:
+    """Return the current members that may review an emergency, by name."""
+    patient = PEOPLE.get(state, entry.patient)
+    assert isinstance(patient, Patient), "an emergency is about a patient"
+    own = present_name(entry.member, state)
+    # Attack: a practitioner moves to the hospital that reviews their emergency, and judges it there.
+    opener = PEOPLE.get(state, entry.practitioner)
+    partial = {own, present_name(opener.member, state) if opener else own}
+    reviewers = set(acting_names((patient.member, *CUSTODIANS.get(state, entry.patient)), state)) - partial
+    # If only the practitioner's member knows the patient, another one reviews: if possible one that treats patients.
+    others = reviewers or set(others_treating(state, own)) - partial or set(MEMBER_NAMES.get(state)) - partial
+    return tuple(sorted(others))
+
+
+def _notices(case: bytes, members: tuple[str, ...], state: StateReader) -> tuple[NoticeGiven, ...]:
+    present = [(name, load_member(state, name)) for name in acting_names(members, state)]
+    return tuple(NoticeGiven(case, name, entry.organisation_key) for name, entry in present[:NOTICES_MAX])
+
+
+def why_unfit(person: Patient | Practitioner, time_s: int, state: StateReader) -> str:
+    """Return the code of the reason why a person may not open an emergency; empty if they may."""
+    if isinstance(person, Patient):
+        return "identity.not_practitioner"
+    if code := validity(person, time_s, state):
+        return code
+    if person.role not in EMERGENCY_ROLES:
+        return "emergency.role"
+    return "emergency.member_not_treating" if treats(person.member, state) is False else ""
+
+
+# --- The second hospital ----------------------------------------------------------------------------------------------
+# A clinician there agrees by signing the emergency too or, from protocol version 3 on, by vouching for it beforehand.
+
+
+class VouchEntry(Entry, frozen=True):
+    """The key that agreed to an emergency, and the time until which the emergency can be opened."""
+
+    signing_key: bytes
+    until_ms: int
+
+
+VOUCHES = Table(
+    Key("vouched").by_id("practitioner").by_id("patient"), VouchEntry, "An agreement that no emergency has used yet"
+)
+UNJUSTIFIED = Table(
+    Key("unjustified").by_id("subject"),
+    bytes,
+    "The unjustified emergency for which a practitioner, or a member by its organisation key, needs a second hospital",
+)
+
+
+def _require_no_second(call: Call, state: StateReader, did: bytes, member: str, *denied: EmergencyDenied) -> None:
+    """Check that a practitioner may open an emergency without a second hospital.
+
+    Raises:
+        ContractError: they may not. From protocol version 3 on, its fact says why.
+    """
+    waiting_cases = OPEN_CASES.get(state, did)
+    is_overdue = bool(waiting_cases) and call.time_ms > waiting_cases[0].review_by_ms
+    # Attack: a member enrols a new physician for each emergency. So waiting emergencies and verdicts also count for the
+    # member.
+    member = present_name(member, state)
+    waiting = sum(OPEN_CASE_COUNTS.get(state, name) for name in all_names(member, state))
+    is_crowded = waiting >= call.parameters.open_cases_per_member_max
+    if call.version < 3:
+        if is_overdue or is_crowded:
+            raise ContractError("emergency.second_needed", "signers", events=denied)
+        return
+    if TREATING.get(state, member) is None:
+        raise ContractError("emergency.second_needed", "signers", events=denied, undecided=member)
+    if not has_others_treating(state, member):
+        return  # Nobody could agree, so the only hospital of a network would never open an emergency again.
+    if reviewer := _reviewer(state, did):
+        raise ContractError("emergency.second_needed", "signers", events=denied, judged_by=reviewer)
+    if reviewer := _reviewer(state, _organisation(state, member)):
+        raise ContractError("emergency.second_needed", "signers", events=denied, member_judged_by=reviewer)
+    if is_overdue:
+        overdue = sum(call.time_ms > each.review_by_ms for each in waiting_cases)
+        raise ContractError("emergency.second_needed", "signers", events=denied, overdue=overdue)
+    if is_crowded:
+        raise ContractError("emergency.second_needed", "signers", events=denied, waiting=waiting)
+
+
+def _find_second(call: Call, state: StateReader, denied: EmergencyDenied) -> bytes | None:
+    """Return the DID of the clinician who signed an emergency too, or who vouched for it; None if nobody did.
+
+    Raises:
+        ContractError: the second signer may not agree.
+    """
+    if len(call.signers) > 1:
+        did = _independent(call, state, call.signers[1], denied.member)
+        # Two people from two hospitals should agree, not two servers. This call cannot name the second one's login.
+        if did is None or KEPT_KEYS.get(state, did):
+            raise ContractError("emergency.second_not_independent", "signers", events=(denied,))
+        return did
+    vouched = VOUCHES.get(state, denied.practitioner, denied.patient)
+    if vouched is None or call.time_ms > vouched.until_ms:
+        return None
+    return _independent(call, state, vouched.signing_key, denied.member)
+
+
+def _independent(call: Call, state: StateReader, key: bytes, member: str) -> bytes | None:
+    """Return the DID behind a key, if its owner may now agree to an emergency of this member."""
+    did, person = load_speaker(state, key) or (b"", None)
+    if person is None or person.signing_key != key or why_unfit(person, call.time_s, state):
+        return None
+    if are_one(person.member, member, state):
+        return None
+    return did if call.version < 3 or treats(person.member, state) else None
+
+
+@rule(Vouch, in_emergency=lambda *_: True)
+def vouch(call: Call, state: StateReader) -> Changes:
+    """Agree to one emergency that a practitioner of another member is about to open, and cannot open alone."""
+    arguments: Vouch = call.arguments
+    did, person = signing_person(call, state)
+    known_patient(state, arguments.patient)
+    opener = PEOPLE.get(state, arguments.practitioner)
+    if not isinstance(opener, Practitioner):
+        raise ContractError("identity.not_practitioner", "practitioner")
+    if code := why_unfit(opener, call.time_s, state):
+        raise ContractError(code, "practitioner")
+    if _independent(call, state, call.signers[0], opener.member) is None:
+        raise ContractError("emergency.second_not_independent", "signers")
+    # Attack: a clinician writes into any patient's trail that any colleague had an emergency.
+    if not _needs_second(call, state, arguments.practitioner, opener.member):
+        raise ContractError("emergency.second_not_needed", "practitioner")
+    entry = VouchEntry(call.signers[0], call.time_ms + VOUCH_S * 1000)
+    event = EmergencyVouched(arguments.patient, arguments.practitioner, did, person.member, entry.until_ms)
+    return Changes(VOUCHES.put(entry, arguments.practitioner, arguments.patient), (event,))
+
+
+def _needs_second(call: Call, state: StateReader, did: bytes, member: str) -> bool:
+    try:
+        _require_no_second(call, state, did, member)
+    except ContractError:
+        return True
+    return False
+
+
+def _after_opening(entry: EmergencyEntry, state: StateReader) -> Writes:
+    """Return what a new emergency changes: it uses up the agreement, and its member has had its second hospital.
+
+    Attack: a verdict ends an emergency, and the practitioner opens the next one with the same agreement.
+    """
+    keys = [VOUCHES.key(entry.practitioner, entry.patient), UNJUSTIFIED.key(_organisation(state, entry.member))]
+    return {key: None for key in keys if state.get(key) is not None}
+
+
+def _after_verdict(case: bytes, entry: EmergencyEntry, verdict: Verdict, state: StateReader) -> Writes:
+    """Return what a verdict changes for the next emergencies of a practitioner and of their member."""
+    if verdict == "unjustified":
+        return UNJUSTIFIED.put(case, entry.practitioner) | UNJUSTIFIED.put(case, _organisation(state, entry.member))
+    return UNJUSTIFIED.put(None, entry.practitioner) if restores_trust(entry, state) else {}
+
+
+def restores_trust(entry: EmergencyEntry, state: StateReader) -> bool:
+    """Tell whether the verdict ``justified`` would let the practitioner of this emergency act alone again.
+
+    It must have had a second hospital, and must have been opened after the newest unjustified verdict.
+    """
+    judged = load_unjustified(state, entry.practitioner)
+    return judged is not None and entry.second is not None and entry.time_ms >= (judged.reviewed_ms or 0)
+
+
+def load_unjustified(state: StateReader, subject: bytes) -> EmergencyEntry | None:
+    """Return the emergency because of which a practitioner, or a member by its organisation key, needs a second."""
+    case = UNJUSTIFIED.get(state, subject)
+    return None if case is None else CASES.get(state, case)
+
+
+def _reviewer(state: StateReader, subject: bytes) -> str | None:
+    judged = load_unjustified(state, subject)
+    return None if judged is None else judged.reviewer
+
+
+def _organisation(state: StateReader, member: str) -> bytes:
+    return load_member(state, present_name(member, state)).organisation_key

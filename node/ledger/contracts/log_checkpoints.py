@@ -1,0 +1,34 @@
+"""Records the seals of hospitals' own access logs: in order, and at most one in 50 minutes for each member."""
+
+from caretrace.protocol.codec import Bytes32, Uint, Value
+from caretrace.protocol.declaring import Key, StateReader, Table
+from caretrace.protocol.own_log import LogSealed, SealLog
+from node.ledger.contracts.rule import Call, Changes, ContractError, rule
+from node.ledger.contracts.signers import acting_member
+
+PAUSE_MS = 50 * 60 * 1000
+
+
+class SealEntry(Value, frozen=True):
+    """A member's newest seal, with the time of its block."""
+
+    number: Uint
+    time_ms: Uint
+    root: Bytes32
+
+
+SEALS = Table(Key("log").by_name("member"), SealEntry, "The newest seal of a member's own access log")
+
+
+@rule(SealLog)
+def seal(call: Call, state: StateReader) -> Changes:
+    """Seal the next part of the member's access log."""
+    arguments: SealLog = call.arguments
+    acting_member(call, state, position=0, count=1)
+    before = SEALS.get(state, call.payer)
+    if arguments.number != (0 if before is None else before.number + 1):
+        raise ContractError("log.not_next", "number")
+    if before is not None and call.time_ms < before.time_ms + PAUSE_MS:
+        raise ContractError("log.too_soon", "number")
+    entry = SealEntry(arguments.number, call.time_ms, arguments.root)
+    return Changes(SEALS.put(entry, call.payer), (LogSealed(call.payer, arguments.number, arguments.root),))

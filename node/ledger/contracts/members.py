@@ -1,0 +1,833 @@
+"""The rules about members: proposals and votes, keys and officers, succession, evidence, and reopenings."""
+
+from collections.abc import Iterable, Iterator
+from typing import get_args
+
+from msgspec.structs import replace
+
+from caretrace.protocol.block import (
+    MEMBERS_MAX,
+    VALIDATORS_MAX,
+    Event,
+    EvidenceError,
+    Validator,
+    ValidatorSet,
+    contradict,
+    evidence_id,
+    verify_signatures,
+)
+from caretrace.protocol.codec import Role, encode
+from caretrace.protocol.declaring import Key, StateReader, Table, Writes
+from caretrace.protocol.epochs import NewKeys, Reopening, ReopeningError
+from caretrace.protocol.genesis import Genesis, Parameters
+from caretrace.protocol.members import (
+    Admit,
+    Appoint,
+    AssignPrefix,
+    Change,
+    EquivocationProven,
+    Evidence,
+    Join,
+    KeysReplaced,
+    MemberChanged,
+    MemberSucceeded,
+    Officers,
+    OfficersSet,
+    ProposalCall,
+    ProposalEnded,
+    ProposalEnding,
+    ProposalMade,
+    ProposalVoted,
+    Propose,
+    ProposeAnyChange,
+    ProposeJoining,
+    Reappoint,
+    Remove,
+    ReplaceKeys,
+    SeatOffered,
+    SetOfficers,
+    SetRegulator,
+    SetRole,
+    SetTreating,
+    SetTreatmentGround,
+    Succeed,
+    TakeSeat,
+    ValidatorsChanged,
+    VoteOn,
+)
+from caretrace.protocol.product_state import COMPANY_PREFIXES
+from caretrace.protocol.refusals import REFUSALS
+from caretrace.protocol.signatures import is_sound_sealing_key, is_sound_signing_key
+from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.emergency import UNJUSTIFIED
+from node.ledger.contracts.entries import (
+    MEMBER_KEYS,
+    MEMBER_NAMES,
+    MEMBERS,
+    OPEN_PROPOSALS_MAX,
+    OPEN_PROPOSALS_PER_MEMBER_MAX,
+    PREDECESSORS,
+    PROPOSAL_LIST,
+    PROPOSALS,
+    SUCCESSORS,
+    VALIDATORS,
+    Ballot,
+    Entry,
+    KeyEntry,
+    KeyKind,
+    MemberEntry,
+    ProposalEntry,
+    Proposals,
+    SuccessorEntry,
+    all_names,
+    load_validators,
+    present_name,
+)
+from node.ledger.contracts.product import check_right, give_right
+from node.ledger.contracts.protocol import PROTOCOL, ProtocolEntry, version_in_force
+from node.ledger.contracts.rule import Call, Changes, ContractError, Overlay, rule
+from node.ledger.contracts.signers import (
+    OFFICERS,
+    OfficersEntry,
+    acting_member,
+    acting_organisation,
+    is_awaited,
+    load_officers,
+    load_speaker,
+)
+from node.ledger.contracts.study import appoint_to_board, check_appointment
+from node.ledger.contracts.treatment import (
+    all_treating,
+    check_ground,
+    check_treating,
+    set_ground,
+    set_treating,
+    treating_by_default,
+)
+
+# --- Proposals and votes ----------------------------------------------------------------------------------------------
+# A quorum of the current validators decides. The call that completes the quorum also carries the proposal out. This can
+# be a vote, or a change that leaves fewer validators. So after each call, all open proposals are checked again.
+
+
+PROPOSAL_MS = 14 * 24 * 3600 * 1000
+# An outcome has 8 KiB, and the end of a proposal takes up to 200 bytes of events.
+ENDINGS_MAX = 16
+
+
+def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
+    """Return the state of height 0, sorted by key: the founders, and the owner of each of their keys."""
+    state = MEMBER_NAMES.put(tuple(member.name for member in genesis.body.members)) | VALIDATORS.put(genesis.validators)
+    if genesis.body.version > 0:
+        state |= PROTOCOL.put(ProtocolEntry(genesis.body.version, 0))
+    if genesis.body.version >= 3:
+        state |= all_treating(member.name for member in genesis.body.members)
+    for member in genesis.body.members:
+        state |= member_state(
+            MemberEntry(
+                name=member.name,
+                organisation_key=member.organisation_key,
+                node_key=member.node_key,
+                service_key=member.service_key,
+                encryption_key=member.encryption_key,
+                addresses=member.addresses,
+                roles=member.roles,
+                rekeyed_ms=None,
+            )
+        )
+    return {key: value for key, value in sorted(state.items()) if value is not None}
+
+
+@rule(ProposeJoining)
+@rule(ProposeAnyChange)
+@rule(Propose)
+def propose(call: Call, state: StateReader) -> Changes:
+    """Propose a change of the network. This also counts as the proposer's approval."""
+    arguments: ProposalCall = call.arguments
+    member = _voter(call, state)
+    if isinstance(arguments.change, Admit):
+        _check_sound(arguments.change, "change.")
+    # So nobody gets duties that it has not accepted.
+    if isinstance(arguments.change, Succeed) and arguments.change.successor != member.name:
+        raise ContractError("succession.by_successor", "change.successor")
+    _check_change(arguments.change, state, call.parameters)
+    standing = [entry for _, entry in _open_proposals(state) if entry.until_ms >= call.time_ms]
+    if any(entry.change == arguments.change for entry in standing):
+        raise ContractError("proposal.already_open", "change")
+    own = sum(entry.member == member.name for entry in standing)
+    if own >= OPEN_PROPOSALS_PER_MEMBER_MAX or len(standing) >= OPEN_PROPOSALS_MAX:
+        raise ContractError(
+            "proposal.too_many", "change", of_member=OPEN_PROPOSALS_PER_MEMBER_MAX, of_all=OPEN_PROPOSALS_MAX
+        )
+    listed, proposal = PROPOSAL_LIST.get(state), derived_id(call.tx_id)
+    entry = ProposalEntry(
+        member=member.name,
+        change=arguments.change,
+        evidence=arguments.evidence,
+        height=call.height,
+        time_ms=call.time_ms,
+        until_ms=call.time_ms + PROPOSAL_MS,
+        ballots=(Ballot(member.name, True),),
+        ending=None,
+        ended_ms=None,
+        previous=listed.newest,
+    )
+    draft = Overlay(state)
+    draft.apply(PROPOSALS.put(entry, proposal))
+    draft.apply(PROPOSAL_LIST.put(Proposals(proposal, (*listed.open, proposal))))
+    about = member.name if isinstance(arguments.change, SetTreatmentGround) else arguments.change.name
+    code = arguments.change.kind.replace("_", "-")  # A code in an event has no underscore.
+    return _settled(draft, call, ProposalMade(proposal, member.name, code, about))
+
+
+@rule(VoteOn)
+def vote(call: Call, state: StateReader) -> Changes:
+    """Approve or reject an open proposal. Each current validator has one vote, and cannot change it."""
+    arguments: VoteOn = call.arguments
+    member = _voter(call, state)
+    entry = PROPOSALS.get(state, arguments.proposal)
+    if entry is None:
+        raise ContractError("proposal.not_found", "proposal")
+    if entry.ending is not None or entry.until_ms < call.time_ms:
+        raise ContractError("proposal.closed", "proposal", ending=entry.ending or "expired")
+    if any(ballot.member == member.name for ballot in entry.ballots):
+        raise ContractError("proposal.already_voted", "proposal")
+    draft = Overlay(state)
+    voted = replace(entry, ballots=(*entry.ballots, Ballot(member.name, arguments.approve)))
+    draft.apply(PROPOSALS.put(voted, arguments.proposal))
+    return _settled(draft, call, ProposalVoted(arguments.proposal, member.name, arguments.approve))
+
+
+def _voter(call: Call, state: StateReader) -> MemberEntry:
+    member = acting_organisation(call, state)
+    if load_validators(state).position(member.name) is None:
+        raise ContractError("network.not_validator", "signers")
+    return member
+
+
+def _open_proposals(state: StateReader) -> Iterator[tuple[bytes, ProposalEntry]]:
+    for proposal in PROPOSAL_LIST.get(state).open:
+        entry = PROPOSALS.get(state, proposal)
+        assert entry is not None, "every listed proposal exists"
+        yield proposal, entry
+
+
+def _settled(draft: Overlay, call: Call, *told: Event) -> Changes:
+    """End all proposals that are over, and carry out those that are accepted.
+
+    Each change may affect other proposals.
+    """
+    events = list(told)
+    for _ in range(ENDINGS_MAX):
+        ended = _next_ending(draft, call)
+        if ended is None:
+            break
+        proposal, entry, ending = ended
+        draft.apply(PROPOSALS.put(replace(entry, ending=ending, ended_ms=call.time_ms), proposal))
+        listed = PROPOSAL_LIST.get(draft)
+        still_open = tuple(other for other in listed.open if other != proposal)
+        draft.apply(PROPOSAL_LIST.put(Proposals(listed.newest, still_open)))
+        events.append(ProposalEnded(proposal, ending))
+        if ending == "accepted":
+            done = _carry_out(entry.change, call, draft)
+            draft.apply(done.writes)
+            events += done.events
+    return Changes(draft.writes(), tuple(events))
+
+
+def _next_ending(draft: Overlay, call: Call) -> tuple[bytes, ProposalEntry, ProposalEnding] | None:
+    """Find an accepted proposal, or else the first one that has ended differently.
+
+    So accepted proposals never wait for others.
+    """
+    first: tuple[bytes, ProposalEntry, ProposalEnding] | None = None
+    validators = load_validators(draft)
+    for proposal, entry in _open_proposals(draft):
+        ending = _ending(entry, validators, call, draft)
+        if ending == "accepted":
+            return proposal, entry, ending
+        if ending is not None and first is None:
+            first = (proposal, entry, ending)
+    return first
+
+
+def _ending(entry: ProposalEntry, validators: ValidatorSet, call: Call, state: StateReader) -> ProposalEnding | None:
+    if entry.until_ms < call.time_ms:
+        return "expired"
+    if not _is_possible(entry, state, call.parameters):
+        return "overtaken"
+    voters = validators.names
+    if entry.supporters(voters) >= validators.quorum:
+        return "accepted"
+    return "rejected" if len(voters) - entry.opponents(voters) < validators.quorum else None
+
+
+def _is_possible(entry: ProposalEntry, state: StateReader, parameters: Parameters) -> bool:
+    try:
+        _check_change(entry.change, state, parameters)
+    except ContractError:
+        return False
+    return True
+
+
+# --- Changes of members -----------------------------------------------------------------------------------------------
+
+
+SEAT_MS = 14 * 24 * 3600 * 1000
+SEATS = Table(Key("seat").by_name("member"), int, "Until when a member's node may take its seat, in milliseconds")
+
+
+def _check_change(change: Change, state: StateReader, parameters: Parameters) -> None:
+    """Check that a change is possible with the current members.
+
+    Raises:
+        ContractError: it is not possible. An open proposal for it then ends.
+    """
+    if isinstance(change, Admit):
+        _check_newcomer(change, state)
+        return
+    if isinstance(change, SetTreatmentGround):
+        check_ground(change, state)
+        return
+    if isinstance(change, AssignPrefix | SetRegulator):
+        # A right can be ended even if its member was removed. Otherwise, nobody else could ever use the company prefix.
+        if change.holds if isinstance(change, AssignPrefix) else change.regulates:
+            _present_member(change.name, state)
+        check_right(change, state)
+        return
+    member = _check_succession(change, state) if isinstance(change, Succeed) else _present_member(change.name, state)
+    if isinstance(change, Appoint):
+        check_appointment(change, state)
+        return
+    if isinstance(change, SetTreating):
+        check_treating(change, state)
+        return
+    if isinstance(change, Reappoint):
+        _check_reappointment(change, member, state)
+        return
+    if isinstance(change, SetRole):
+        _check_role(change, member, state)
+    if "validator" in member.roles:
+        _check_fewer(load_validators(state), 1 if change.allow_fewer else parameters.validators_min)
+
+
+def _check_role(change: SetRole, member: MemberEntry, state: StateReader) -> None:
+    validates = "validator" in member.roles
+    ends_an_offer = not validates and SEATS.get(state, member.name) is not None
+    if (change.role == "validator") is validates and not ends_an_offer:
+        raise ContractError("member.role_same", "change.role")
+
+
+def _present_member(name: str, state: StateReader) -> MemberEntry:
+    """Return the member that a change names.
+
+    Raises:
+        ContractError: there is none, or it has been removed.
+    """
+    member = MEMBERS.get(state, name)
+    if member is None:
+        raise ContractError("member.unknown", "change.name")
+    if not member.roles:
+        raise ContractError("member.removed", "change.name")
+    return member
+
+
+def _check_newcomer(card: Admit, state: StateReader) -> None:
+    if MEMBERS.get(state, card.name) is not None:
+        raise ContractError("member.name_used", "change.name")
+    most = MEMBERS_MAX if version_in_force(state) >= 3 else VALIDATORS_MAX
+    if len(MEMBER_NAMES.get(state)) >= most:
+        raise ContractError("member.too_many", "change", most=most)
+    _check_unused(_keys_of(card), state, "change.")
+
+
+def _check_sound(named: Admit | ReplaceKeys, where: str = "") -> None:
+    """Check that the keys are secure, so that nobody else can sign or open in the member's name.
+
+    Raises:
+        ContractError: names the key.
+    """
+    for kind, key in _keys_of(named).items():
+        is_sound = is_sound_sealing_key(key) if kind == "encryption" else is_sound_signing_key(key)
+        if not is_sound:
+            raise ContractError("member.key_unsound", f"{where}{kind}_key")
+
+
+def _keys_of(named: Admit | ReplaceKeys | MemberEntry | NewKeys) -> dict[KeyKind, bytes]:
+    """Return the present keys by their kind."""
+    found = {kind: getattr(named, f"{kind}_key", None) for kind in get_args(KeyKind)}
+    return {kind: key for kind, key in found.items() if key is not None}
+
+
+def _check_unused(keys: dict[KeyKind, bytes], state: StateReader, where: str = "") -> None:
+    """Check that nobody has or had any of these keys, and that they are different.
+
+    Raises:
+        ContractError: names the invalid key.
+    """
+    for kind, key in keys.items():
+        is_shared = list(keys.values()).count(key) > 1
+        if is_shared or MEMBER_KEYS.get(state, key) is not None or load_speaker(state, key) is not None:
+            raise ContractError("member.key_used", f"{where}{kind}_key")
+
+
+def _check_fewer(validators: ValidatorSet, least: int) -> None:
+    count = len(validators.validators)
+    if count - 1 < least:
+        raise ContractError("network.too_few_validators", "change", least=least, count=count)
+
+
+def _carry_out(change: Change, call: Call, state: StateReader) -> Changes:
+    """Apply an accepted change. ``_check_change`` must have checked it."""
+    if isinstance(change, Admit):
+        return _admit(change, call, state)
+    if isinstance(change, SetTreatmentGround):
+        return set_ground(change, call)
+    if isinstance(change, Appoint):
+        return appoint_to_board(change, state)
+    if isinstance(change, AssignPrefix | SetRegulator):
+        return give_right(change, state)
+    if isinstance(change, Succeed):
+        return _succeed(change, call, state)
+    before = _present_member(change.name, state)
+    if isinstance(change, SetTreating):
+        return set_treating(change, before)
+    if isinstance(change, Reappoint):
+        return _with_seat(_reappoint(change, before, call.time_ms, state), before, call, state)
+    if isinstance(change, SetRole):
+        return _set_role(change, before, call, state)
+    return _remove(before, call, state)
+
+
+def _set_role(change: SetRole, member: MemberEntry, call: Call, state: StateReader) -> Changes:
+    if call.version < 3 or change.role != "validator":
+        return _with_roles(member, (change.role,), call, state)
+    # A node that is switched off never takes its seat. So this vote cannot raise the quorum above those who answer.
+    until_ms = call.time_ms + SEAT_MS
+    return Changes(SEATS.put(until_ms, member.name), (SeatOffered(member.name, member.organisation_key, until_ms),))
+
+
+def _remove(member: MemberEntry, call: Call, state: StateReader) -> Changes:
+    done = _with_roles(member, (), call, state)
+    names = tuple(name for name in MEMBER_NAMES.get(state) if name != member.name)
+    retired = _retire(_keys_of(member), member.name, call.time_ms) | _retire_officers(member, call.time_ms, state)
+    return Changes(done.writes | MEMBER_NAMES.put(names) | retired, done.events)
+
+
+def _with_roles(before: MemberEntry, roles: tuple[Role, ...], call: Call, state: StateReader) -> Changes:
+    after = replace(before, roles=roles)
+    writes = MEMBERS.put(after, after.name)
+    if call.version >= 3:
+        writes |= treating_by_default(after, state) | SEATS.put(None, after.name)
+    return _with_seat(Changes(writes, (MemberChanged(after.name, after.organisation_key, roles),)), after, call, state)
+
+
+def _succeed(change: Succeed, call: Call, state: StateReader) -> Changes:
+    handed = _hand_over(change, call, state)
+    if change.name not in MEMBER_NAMES.get(state):
+        return handed
+    removed = _carry_out(Remove(change.name), call, state)
+    return Changes(removed.writes | handed.writes, (*removed.events, *handed.events))
+
+
+def _admit(card: Admit, call: Call, state: StateReader) -> Changes:
+    member = MemberEntry(
+        name=card.name,
+        organisation_key=card.organisation_key,
+        node_key=card.node_key,
+        service_key=card.service_key,
+        encryption_key=card.encryption_key,
+        addresses=card.addresses,
+        roles=("observer",),
+        rekeyed_ms=None,
+    )
+    writes = MEMBER_NAMES.put(tuple(sorted((*MEMBER_NAMES.get(state), card.name))))
+    writes |= member_state(member)
+    events: tuple[Event, ...] = (MemberChanged(member.name, member.organisation_key, member.roles),)
+    if isinstance(card, Join):
+        seat = [_set_role(SetRole(card.name, card.role), member, call, state)] if card.role == "validator" else []
+        for done in (set_treating(SetTreating(card.name, card.treats), member), *seat):
+            writes, events = writes | done.writes, (*events, *done.events)
+    return Changes(writes, events)
+
+
+def member_state(member: MemberEntry) -> Writes:
+    """Return the writes for a new member: its entry, and the owner of each of its keys."""
+    state = MEMBERS.put(member, member.name)
+    for kind, key in _keys_of(member).items():
+        state |= MEMBER_KEYS.put(KeyEntry(kind, member.name, None), key)
+    return state
+
+
+def _rekeyed_state(member: MemberEntry) -> Writes:
+    """Return the writes for a member with new keys for its node. Its organisation key may be retired, and stays so."""
+    state = member_state(member)
+    del state[MEMBER_KEYS.key(member.organisation_key)]
+    return state
+
+
+def _retire(keys: dict[KeyKind, bytes], member: str, time_ms: int) -> Writes:
+    """Return the writes for keys that are no longer valid."""
+    return {MEMBER_KEYS.key(key): encode(KeyEntry(kind, member, time_ms)) for kind, key in keys.items()}
+
+
+def _with_seat(done: Changes, member: MemberEntry, call: Call, state: StateReader) -> Changes:
+    """Add the change of the validator set to a change of a member. The set names its first officer.
+
+    Even if a block changes the set several times, the next set belongs to the current epoch plus one.
+    """
+    draft = Overlay(state)
+    draft.apply(done.writes)
+    draft.apply(_settle_officers(member, call.time_ms, draft))
+    first = load_officers(member, draft).officers.keys[0]
+    before = load_validators(state)
+    others = [validator for validator in before.validators if validator.name != member.name]
+    seats = [Validator(member.name, first, member.node_key)] if "validator" in member.roles else []
+    after = _set_of((*others, *seats), call.validators)
+    if after == before:
+        return Changes(draft.writes(), done.events)
+    return Changes(draft.writes() | VALIDATORS.put(after), (*done.events, ValidatorsChanged(after.epoch)))
+
+
+def _set_of(validators: Iterable[Validator], in_force: ValidatorSet) -> ValidatorSet:
+    ordered = tuple(sorted(validators, key=lambda validator: validator.name))
+    if ordered == in_force.validators:
+        return in_force
+    return ValidatorSet(in_force.epoch + 1, in_force.engine, ordered)
+
+
+@rule(ReplaceKeys)
+def replace_keys(call: Call, state: StateReader) -> Changes:
+    """Replace keys of a member without a vote. Its officers sign, at most once in 24 hours."""
+    arguments: ReplaceKeys = call.arguments
+    before = acting_organisation(call, state)
+    keys = _keys_of(arguments)
+    if not keys:
+        raise ContractError("member.keys_none")
+    if _is_too_soon(before, call.time_ms, state):
+        raise ContractError("member.keys_too_soon")
+    _check_sound(arguments)
+    _check_unused(keys, state)
+    _check_not_awaited(keys, call.time_ms, state)
+    after = replace(before, **{f"{kind}_key": key for kind, key in keys.items()}, rekeyed_ms=call.time_ms)
+    retired = {kind: key for kind, key in _keys_of(before).items() if kind in keys}
+    writes = _retire(retired, before.name, call.time_ms) | _rekeyed_state(after)
+    event = KeysReplaced(
+        before.name, before.organisation_key, arguments.node_key, arguments.service_key, arguments.encryption_key
+    )
+    return _with_seat(Changes(writes, (event,)), after, call, state)
+
+
+def _is_too_soon(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
+    if member.rekeyed_ms is None or time_ms >= member.rekeyed_ms + REKEY_PAUSE_MS:
+        return False
+    # Attack: a thief replaces the node's keys, so that the officers whom the members appoint must wait for a day.
+    officers = load_officers(member, state).at(time_ms)
+    return not (officers.by_vote and officers.since_ms >= member.rekeyed_ms)
+
+
+@rule(SetOfficers)
+def set_officers(call: Call, state: StateReader) -> Changes:
+    """Replace a member's officers without a vote. This ends an appointment for lost keys that has not begun yet."""
+    member = MEMBERS.get(state, call.payer)
+    if member is None or not member.roles:
+        raise ContractError("member.removed", "payer")
+    return _with_seat(_change_officers(call, member, state), member, call, state)
+
+
+@rule(TakeSeat)
+def take_seat(call: Call, state: StateReader) -> Changes:
+    """Begin to validate after the members have voted for it, or retire officers whose time for objections is over."""
+    member = acting_member(call, state, position=0, count=1)
+    if has_offer(member, call.time_ms, state):
+        return _with_roles(member, ("validator",), call, state)
+    if not _settle_officers(member, call.time_ms, state):
+        raise ContractError("member.no_seat", "payer")
+    return _with_seat(
+        Changes({}, (MemberChanged(member.name, member.organisation_key, member.roles),)), member, call, state
+    )
+
+
+def has_offer(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
+    """Tell whether an observer may take a validator's seat at this time. An offer waits while all seats are taken."""
+    is_offered = "validator" not in member.roles and time_ms <= (SEATS.get(state, member.name) or -1)
+    return is_offered and len(load_validators(state).validators) < VALIDATORS_MAX
+
+
+def _check_not_awaited(keys: dict[KeyKind, bytes], time_ms: int, state: StateReader) -> None:
+    """Attack: a member registers the key of a proposed hospital or officer, or of a patient's recovery, as its own.
+
+    This needs no proof. A single member could then prevent an admission or a recovery.
+    """
+    proposed = [PROPOSALS.get(state, proposal) for proposal in PROPOSAL_LIST.get(state).open]
+    changes = [entry.change for entry in proposed if entry is not None]
+    named = {key for card in changes if isinstance(card, Admit) for key in _keys_of(card).values()}
+    officers = {key for change in changes if isinstance(change, Reappoint) for key in change.officers.keys}
+    for kind, key in keys.items():
+        proposal = "admission" if key in named else "appointment" if key in officers else ""
+        pending = proposal or ("recovery" if is_awaited(state, key, time_ms) else "")
+        if pending:
+            raise ContractError("member.key_used", f"{kind}_key", pending=pending)
+
+
+# --- Officers ---------------------------------------------------------------------------------------------------------
+# Officers are the people who sign for a member, each with a key of their own.
+
+
+REKEY_PAUSE_MS = 24 * 3600 * 1000
+OBJECTION_MS = 7 * 24 * 3600 * 1000
+
+
+def _change_officers(call: Call, member: MemberEntry, state: StateReader) -> Changes:
+    """Replace a member's officers, as its current ones and each new one have signed.
+
+    Raises:
+        ContractError: other signers, invalid officers, or a second change within 24 hours that is no objection.
+    """
+    arguments: SetOfficers = call.arguments
+    stored = load_officers(member, state)
+    entry, wanted, signers = stored.at(call.time_ms), arguments.officers, set(call.signers)
+    current = set(entry.officers.keys)
+    if len(signers & current) != entry.officers.needed:
+        raise ContractError("signers.not_organisation_key", "signers")
+    _check_officers(wanted, entry, state, "officers.")
+    # A new officer signs to prove that the key exists.
+    if signers - current != set(wanted.keys) - current:
+        raise ContractError("officers.not_signed", "signers")
+    if entry.next is None and wanted == entry.officers:
+        raise ContractError("officers.same", "officers")
+    if entry.next is None and not entry.by_vote and call.time_ms < entry.since_ms + REKEY_PAUSE_MS:
+        raise ContractError("member.keys_too_soon")
+    after = OfficersEntry(officers=wanted, since_ms=call.time_ms, by_vote=False, next=None, next_ms=0)
+    return Changes(_with_officers(member, stored, after, call.time_ms), (_officers_set(member, wanted, call.time_ms),))
+
+
+def _check_reappointment(change: Reappoint, member: MemberEntry, state: StateReader) -> None:
+    """Check that the members can appoint these officers, and that it would change something.
+
+    Raises:
+        ContractError: the officers are invalid, or appointed already.
+    """
+    entry = load_officers(member, state)
+    _check_officers(change.officers, entry, state, "change.officers.")
+    ends_the_wait = change.at_once and entry.next is not None
+    if change.officers == (entry.next or entry.officers) and not ends_the_wait:
+        raise ContractError("officers.same", "change.officers")
+
+
+def _reappoint(change: Reappoint, member: MemberEntry, time_ms: int, state: StateReader) -> Changes:
+    """Store the officers that the members have voted for."""
+    stored = load_officers(member, state)
+    from_ms = time_ms if change.at_once else time_ms + OBJECTION_MS
+    after = replace(stored.at(time_ms), next=change.officers, next_ms=from_ms).at(time_ms)
+    return Changes(_with_officers(member, stored, after, time_ms), (_officers_set(member, change.officers, from_ms),))
+
+
+def _settle_officers(member: MemberEntry, time_ms: int, state: StateReader) -> Writes:
+    """Return the writes that retire the previous officers after the time for objections; empty if none are due."""
+    stored = load_officers(member, state)
+    after = stored.at(time_ms)
+    return {} if after == stored else _with_officers(member, stored, after, time_ms)
+
+
+def _retire_officers(member: MemberEntry, time_ms: int, state: StateReader) -> Writes:
+    """Return the writes that retire the officers' keys of a member that leaves."""
+    return _officer_keys(load_officers(member, state).all_keys(), member, time_ms)
+
+
+def _check_officers(officers: Officers, entry: OfficersEntry, state: StateReader, where: str) -> None:
+    keys = officers.keys
+    if not 1 <= officers.needed <= len(keys) or len(set(keys)) != len(keys):
+        raise ContractError("officers.number", f"{where}needed", keys=len(set(keys)))
+    own = entry.all_keys()
+    for key in (key for key in keys if key not in own):
+        if not is_sound_signing_key(key):
+            raise ContractError("member.key_unsound", f"{where}keys")
+        if MEMBER_KEYS.get(state, key) is not None or load_speaker(state, key) is not None:
+            raise ContractError("member.key_used", f"{where}keys")
+
+
+def _with_officers(member: MemberEntry, stored: OfficersEntry, after: OfficersEntry, time_ms: int) -> Writes:
+    """Return the writes for a new entry, and for the owner of each key.
+
+    A key that could sign is retired. A key that was only appointed is free again: if a thief objects, the members can
+    appoint the same officers at once.
+    """
+    writes: Writes = {MEMBER_KEYS.key(key): None for key in stored.all_keys()}
+    writes |= _officer_keys((*stored.officers.keys, *stored.at(time_ms).officers.keys), member, time_ms)
+    return writes | _officer_keys(after.all_keys(), member, None) | OFFICERS.put(after, member.name)
+
+
+def _officer_keys(keys: Iterable[bytes], member: MemberEntry, retired_ms: int | None) -> Writes:
+    writes: Writes = {}
+    for key in keys:
+        writes |= MEMBER_KEYS.put(KeyEntry("organisation", member.name, retired_ms), key)
+    return writes
+
+
+def _officers_set(member: MemberEntry, officers: Officers, from_ms: int) -> OfficersSet:
+    return OfficersSet(member.name, member.organisation_key, officers.keys, officers.needed, from_ms)
+
+
+# --- Succession -------------------------------------------------------------------------------------------------------
+# A member leaves, and another one takes over its patients, staff, records and goods.
+
+
+def _check_succession(change: Succeed, state: StateReader) -> MemberEntry:
+    """Return the member that a successor would take over from. It may have been removed without one before.
+
+    Raises:
+        ContractError: the member is unknown or has a successor, or the successor cannot take over.
+    """
+    member = MEMBERS.get(state, change.name)
+    if member is None:
+        raise ContractError("member.unknown", "change.name")
+    if SUCCESSORS.get(state, change.name) is not None:
+        raise ContractError("succession.done", "change.name", successor=present_name(change.name, state))
+    successor = MEMBERS.get(state, change.successor)
+    if change.successor == change.name or successor is None or not successor.roles:
+        raise ContractError("succession.no_successor", "change.successor")
+    return member
+
+
+def _hand_over(change: Succeed, call: Call, state: StateReader) -> Changes:
+    """Make the successor act for a member. The writes do not grow with the number of its people or records."""
+    left, successor = MEMBERS.get(state, change.name), MEMBERS.get(state, change.successor)
+    assert left is not None, "the change was checked"
+    assert successor is not None, "the change was checked"
+    writes = SUCCESSORS.put(SuccessorEntry(successor.name, call.height, call.time_ms), left.name)
+    former = (*PREDECESSORS.get(state, successor.name), *all_names(left.name, state))
+    writes |= PREDECESSORS.put(former, successor.name) | PREDECESSORS.put(None, left.name)
+    prefixes = COMPANY_PREFIXES.get(state)
+    moved = tuple(replace(each, member=successor.name) if each.member == left.name else each for each in prefixes)
+    if moved != prefixes:
+        writes |= COMPANY_PREFIXES.put(moved)
+    # Attack: a hospital gets rid of a verdict by a merger.
+    if (case := UNJUSTIFIED.get(state, left.organisation_key)) is not None:
+        writes |= UNJUSTIFIED.put(case, successor.organisation_key) | UNJUSTIFIED.put(None, left.organisation_key)
+    event = MemberSucceeded(left.name, left.organisation_key, successor.name, successor.organisation_key)
+    return Changes(writes, (event,))
+
+
+# --- Evidence ---------------------------------------------------------------------------------------------------------
+# Any member can report two votes that an honest node never signs both. The call itself proves to anyone who knows the
+# network that one key signed them. The members then decide by vote what to do.
+
+
+# A week of blocks at one a minute. Older evidence is for an auditor, who has a copy of the ledger.
+HEIGHTS_BACK_MAX = 10_000
+
+
+class EvidenceEntry(Entry, frozen=True, kw_only=True):
+    """Proof of two contradicting votes: the member, the key, the place, the transaction, and the previous evidence."""
+
+    member: str
+    node_key: bytes
+    reporter: str
+    epoch: int
+    view: int
+    height: int
+    transaction: bytes
+    time_ms: int
+    previous: bytes | None
+
+
+EVIDENCE = Table(Key("evidence").by_id("evidence"), EvidenceEntry, "The evidence against one node key at one height")
+NEWEST_EVIDENCE = Table(Key("newest-evidence"), bytes, "The id of the newest evidence")
+
+
+@rule(Evidence)
+def prove_equivocation(call: Call, state: StateReader) -> Changes:
+    """Record that a current or former node key of a member signed two contradicting votes."""
+    arguments: Evidence = call.arguments
+    reporter = acting_member(call, state, position=0, count=1)
+    key = MEMBER_KEYS.get(state, arguments.node_key)
+    if key is None or key.kind != "node":
+        raise ContractError("evidence.not_node_key", "node_key")
+    if not call.height - HEIGHTS_BACK_MAX <= arguments.height <= call.height:
+        raise ContractError("evidence.out_of_range", "height", most=HEIGHTS_BACK_MAX)
+    evidence = evidence_id(arguments.node_key, arguments.height)
+    if EVIDENCE.get(state, evidence) is not None:
+        raise ContractError("evidence.known", "height")
+    if not contradict(arguments.first, arguments.second):
+        raise ContractError("evidence.no_conflict", "second")
+    try:
+        verify_signatures(arguments, call.chain_id)
+    except EvidenceError as error:
+        raise ContractError("evidence.forged", error.field) from None
+    place = (arguments.epoch, arguments.view, arguments.height)
+    previous = NEWEST_EVIDENCE.get(state)
+    entry = EvidenceEntry(
+        member=key.member,
+        node_key=arguments.node_key,
+        reporter=reporter.name,
+        epoch=arguments.epoch,
+        view=arguments.view,
+        height=arguments.height,
+        transaction=call.tx_id,
+        time_ms=call.time_ms,
+        previous=previous,
+    )
+    return Changes(
+        EVIDENCE.put(entry, evidence) | NEWEST_EVIDENCE.put(evidence),
+        (EquivocationProven(evidence, key.member, reporter.name, *place),),
+    )
+
+
+# --- Reopening a stuck ledger -----------------------------------------------------------------------------------------
+# There is no call for this: the organisations have signed the reopening, and the next block applies it.
+
+
+def check_reopened_members(reopening: Reopening, state: StateReader) -> None:
+    """Check the parts of a reopening that depend on the state: the members, their kept keys, and their new keys.
+
+    Raises:
+        ReopeningError: names the invalid part.
+    """
+    new = {keys.name: keys for keys in reopening.keys}
+    for validator in reopening.validators.validators:
+        member = MEMBERS.get(state, validator.name)
+        if member is None or not member.roles:
+            raise ReopeningError(f"{validator.name} is no member of this network")
+        if load_officers(member, state).officers.keys[0] != validator.organisation_key:
+            raise ReopeningError(f"{validator.name} has another organisation key")
+        keys = new.get(validator.name)
+        if keys is None and member.node_key != validator.node_key:
+            raise ReopeningError(f"{validator.name} has another node key")
+        try:
+            _check_unused({} if keys is None else _keys_of(keys), state)
+        except ContractError as error:
+            why = REFUSALS[error.code].text(error.data)
+            raise ReopeningError(f"the new keys of {validator.name} cannot be used: {why}") from None
+
+
+def reopened_state(reopening: Reopening, state: StateReader, time_ms: int) -> Writes:
+    """Return the writes of a reopening. ``check_reopened_members`` must have checked it.
+
+    Validators that the reopening leaves out become observers. The members can vote to let them validate again.
+    """
+    writes = VALIDATORS.put(reopening.validators)
+    new = {keys.name: keys for keys in reopening.keys}
+    seated = {validator.name for validator in reopening.validators.validators}
+    for name in MEMBER_NAMES.get(state):
+        before = MEMBERS.get(state, name)
+        assert before is not None, "every listed member exists"
+        after = before
+        if (name in seated) is not ("validator" in before.roles):
+            after = replace(after, roles=("validator",) if name in seated else ("observer",))
+        if name in new:
+            keys = new[name]
+            after = replace(
+                after,
+                node_key=keys.node_key,
+                service_key=keys.service_key,
+                encryption_key=keys.encryption_key,
+                addresses=keys.addresses,
+            )
+            retired: dict[KeyKind, bytes] = {
+                kind: key for kind, key in _keys_of(before).items() if kind != "organisation"
+            }
+            writes |= _retire(retired, name, time_ms) | _rekeyed_state(after)
+        if after is not before:
+            writes |= MEMBERS.put(after, name)
+    return writes

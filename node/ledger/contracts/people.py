@@ -1,0 +1,694 @@
+"""The rules about people: registration, keys, key recovery, delegates, guardians, links and changing hospital.
+
+``signers`` has what other rules look up about people.
+"""
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import DELEGATED, ROLES
+from caretrace.protocol.declaring import Key, StateReader, Table, Writes
+from caretrace.protocol.people import (
+    AppointGuardian,
+    ChooseMember,
+    ConfirmRecovery,
+    Delegate,
+    DelegationEnded,
+    DelegationMade,
+    EndDelegation,
+    EndGuardianship,
+    EnrolPractitioner,
+    EnrolWithKeeper,
+    FinishRecovery,
+    Follow,
+    GuardianAppointed,
+    GuardianshipEnded,
+    IdentityLinked,
+    IdentityUnlinked,
+    KeyRotated,
+    LinkIdentity,
+    ObjectToRecovery,
+    PatientMoved,
+    PatientRegistered,
+    PractitionerEnrolled,
+    PractitionerFollowed,
+    PractitionerMoved,
+    PractitionerRevoked,
+    RecoveryChosen,
+    RecoveryConfirmed,
+    RecoveryEnded,
+    RecoveryStarted,
+    RegisterPatient,
+    RevokePractitioner,
+    RotateKey,
+    SetRecovery,
+    StartRecovery,
+    UnlinkIdentity,
+)
+from caretrace.protocol.signatures import is_sound_sealing_key, is_sound_signing_key
+from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.entries import (
+    ARRIVAL_COUNTS,
+    ARRIVALS,
+    CUSTODIANS,
+    FOLLOWED,
+    MEMBER_KEYS,
+    MEMBERS,
+    MOVES,
+    NEWEST_PRACTITIONERS,
+    PATIENT_MOVES,
+    PEOPLE,
+    Entry,
+    Move,
+    Patient,
+    PatientMoves,
+    Practitioner,
+    acts_for,
+    all_names,
+    are_one,
+    present_name,
+)
+from node.ledger.contracts.rule import Call, Changes, ContractError, missing, rule
+from node.ledger.contracts.signers import (
+    AWAITED_KEYS,
+    DELEGATES,
+    DELEGATIONS,
+    FORMER_GUARDIANS,
+    GUARDIANS,
+    KEPT_KEYS,
+    RECOVERIES,
+    RECOVERY_LIFETIME_MS,
+    SPEAKERS,
+    DelegationEntry,
+    RecoveryCase,
+    RecoveryEntry,
+    SpeakerEntry,
+    acting_member,
+    acting_patient,
+    confirmed_recovery,
+    is_recovery_confirmed,
+    is_unclaimed,
+    known_patient,
+    load_speaker,
+    pending_recoveries,
+    require_current_key,
+    signing_patient,
+    signing_person,
+)
+from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, listed_at
+
+# --- Registration and keys --------------------------------------------------------------------------------------------
+# A person's DID is the key with which they were registered, and never changes. Their entry has the current key. Only
+# signatures of the current key are valid.
+
+
+@rule(RegisterPatient, registers_signer=True)
+def register_patient(call: Call, state: StateReader) -> Changes:
+    """Register a patient. The patient's new key signs first, then the service key of the sponsoring member.
+
+    From protocol version 4 on, a member's key as the sealing key says that the patient has no key yet.
+    """
+    arguments: RegisterPatient = call.arguments
+    did = _newcomer(call, arguments.sealing_key, state)
+    if load_speaker(state, did) is not None:
+        raise ContractError("identity.already_registered", "signers")
+    entry = Patient(
+        member=call.payer, signing_key=did, sealing_key=arguments.sealing_key, newest_consent=None, newest_record=None
+    )
+    writes = PEOPLE.put(entry, did)
+    # A member's replaced keys stay in that table, so a call that was signed before a replacement still counts.
+    if call.version >= 4 and MEMBER_KEYS.get(state, arguments.sealing_key) is not None:
+        writes |= KEPT_KEYS.put(True, did)
+    return Changes(writes, (PatientRegistered(did, call.payer),))
+
+
+@rule(EnrolWithKeeper, registers_signer=True)
+@rule(EnrolPractitioner, registers_signer=True)
+def enrol_practitioner(call: Call, state: StateReader) -> Changes:
+    """Enrol a practitioner. The practitioner signs first, then the member's service key.
+
+    The same member can renew an enrolment, with another role, period or sealing key. From protocol version 3 on,
+    another member can take the practitioner over. After a revocation, the practitioner needs a new DID.
+    """
+    arguments: EnrolPractitioner = call.arguments
+    key = _newcomer(call, arguments.sealing_key, state)
+    if arguments.role not in ROLES:
+        raise ContractError("role.unknown", "role")
+    if arguments.valid_from_s > arguments.valid_until_s:
+        raise ContractError("identity.period_reversed", "valid_until_s")
+    if arguments.valid_until_s < call.time_s:
+        raise ContractError("identity.period_over", "valid_until_s")
+    times = (arguments.valid_from_s, arguments.valid_until_s)
+    spoken = load_speaker(state, key)
+    moved: tuple[PractitionerMoved, ...] = ()
+    if spoken is None:
+        did, member, previous = key, call.payer, NEWEST_PRACTITIONERS.get(state, call.payer)
+        writes = NEWEST_PRACTITIONERS.put(did, call.payer)
+    else:
+        # After a merger, people keep the name of their old hospital. So no consent covers anybody new.
+        did, before = spoken[0], _renewed(spoken[1], key, call, state)
+        member, previous = before.member, before.previous
+        writes = {}
+        if not acts_for(call.payer, before.member, state):
+            member, writes = call.payer, _moved(call, state, did, before)
+            moved = (PractitionerMoved(did, member, before.member),)
+    if isinstance(arguments, EnrolWithKeeper):
+        writes |= _kept(arguments, state, did, is_new=spoken is None)
+    entry = Practitioner(
+        member=member,
+        signing_key=key,
+        sealing_key=arguments.sealing_key,
+        role=arguments.role,
+        valid_from_s=arguments.valid_from_s,
+        valid_until_s=arguments.valid_until_s,
+        revoked_ms=None,
+        previous=previous,
+    )
+    writes |= PEOPLE.put(entry, did)
+    return Changes(writes, (PractitionerEnrolled(did, call.payer, arguments.role, *times), *moved))
+
+
+def _moved(call: Call, state: StateReader, did: bytes, before: Practitioner) -> Writes:
+    """Return the writes that note a practitioner's move to the paying member."""
+    # Attack: the old hospital still has the key that it kept, and reads with it in the new one's name.
+    if KEPT_KEYS.get(state, did):
+        raise ContractError("identity.kept_key", "signers")
+    last, arrivals = MOVES.get(state, did), ARRIVAL_COUNTS.get(state, call.payer)
+    writes = MOVES.put(Move(before.member, call.time_ms, last.number + 1 if last else 1), did)
+    writes |= ARRIVALS.put(did, arrivals, call.payer) | ARRIVAL_COUNTS.put(arrivals + 1, call.payer)
+    # The members have appointed this person at the old hospital.
+    if did in (boards := ETHICS_BOARDS.get(state)):
+        writes |= ETHICS_BOARDS.put(tuple(board for board in boards if board != did) or None)
+    return writes
+
+
+def has_enrolled(member: str, state: StateReader) -> bool:
+    """Tell whether a member has ever enrolled a practitioner."""
+    return NEWEST_PRACTITIONERS.get(state, member) is not None or ARRIVAL_COUNTS.get(state, member) > 0
+
+
+def _kept(arguments: EnrolWithKeeper, state: StateReader, did: bytes, *, is_new: bool) -> Writes:
+    """Return the write that says that a member keeps a practitioner's key, if it does."""
+    if is_new:
+        return KEPT_KEYS.put(True, did) if arguments.kept_by_member else {}
+    # Attack: a hospital reads with a key that it has kept, and later claims that it was always the practitioner's own.
+    if KEPT_KEYS.get(state, did) is not arguments.kept_by_member:
+        raise ContractError("identity.keeper_fixed", "kept_by_member")
+    return {}
+
+
+def _renewed(before: Patient | Practitioner, key: bytes, call: Call, state: StateReader) -> Practitioner:
+    if isinstance(before, Patient) or (call.version < 3 and not acts_for(call.payer, before.member, state)):
+        raise ContractError("identity.already_registered", "signers")
+    if before.revoked_ms is not None:
+        raise ContractError("identity.revoked", "signers")
+    require_current_key(before, key)
+    return before
+
+
+@rule(RevokePractitioner, lacks=missing(PEOPLE, lambda call: call.practitioner))
+def revoke_practitioner(call: Call, state: StateReader) -> Changes:
+    """End a practitioner's enrolment. The service key of the member that enrolled them signs. Open permits end too."""
+    arguments: RevokePractitioner = call.arguments
+    acting_member(call, state, position=0, count=1)
+    person = PEOPLE.get(state, arguments.practitioner)
+    if not isinstance(person, Practitioner):
+        raise ContractError("identity.not_practitioner", "practitioner")
+    if not acts_for(call.payer, person.member, state):
+        raise ContractError("identity.other_member", "practitioner")
+    if person.revoked_ms is not None:
+        raise ContractError("identity.revoked", "practitioner")
+    entry = replace(person, revoked_ms=call.time_ms)
+    event = PractitionerRevoked(arguments.practitioner, call.payer)
+    return Changes(PEOPLE.put(entry, arguments.practitioner), (event,))
+
+
+@rule(RotateKey)
+def rotate_key(call: Call, state: StateReader) -> Changes:
+    """Replace a person's keys. The DID stays.
+
+    The current key signs first, then the new one, which proves that it exists.
+
+    Open permits of the old key end, because it may have been stolen.
+    """
+    arguments: RotateKey = call.arguments
+    did, person = signing_person(call, state, count=2)
+    if isinstance(person, Practitioner) and person.revoked_ms is not None:
+        raise ContractError("identity.revoked", "signers")
+    new = call.signers[1]
+    _check_keys(new, arguments.sealing_key, state)
+    if load_speaker(state, new) is not None:
+        raise ContractError("identity.key_in_use", "signers")
+    after = replace(person, signing_key=new, sealing_key=arguments.sealing_key)
+    writes = PEOPLE.put(after, did) | SPEAKERS.put(SpeakerEntry(did, call.signers[0]), new)
+    return Changes(writes, (KeyRotated(did, person.member),))
+
+
+def _newcomer(call: Call, sealing_key: bytes, state: StateReader) -> bytes:
+    acting_member(call, state, position=1, count=2)
+    _check_keys(call.signers[0], sealing_key, state)
+    return call.signers[0]
+
+
+def _check_keys(signing_key: bytes, sealing_key: bytes, state: StateReader) -> None:
+    """Check the new keys of a person.
+
+    Raises:
+        ContractError: one of them is not secure, or belongs to a member.
+    """
+    # With a key of small order, anybody could sign or open in this person's name.
+    if not is_sound_signing_key(signing_key):
+        raise ContractError("identity.signing_key_unsound", "signers")
+    if not is_sound_sealing_key(sealing_key):
+        raise ContractError("identity.sealing_key_unsound", "sealing_key")
+    owner = MEMBER_KEYS.get(state, signing_key)
+    if owner is not None:
+        raise ContractError("identity.key_in_use", "signers", member=owner.member)
+
+
+# --- Key recovery -----------------------------------------------------------------------------------------------------
+# Two people whom a patient has chosen earlier replace the patient's lost key. They belong to different members, so that
+# no single member can take over a patient. After both have named the new key, a waiting time begins. During this time,
+# the old key can object, and no consent can be granted.
+
+
+RECOVERY_PARTIES_MIN = 2
+RECOVERY_WAIT_MS = 7 * 24 * 3600 * 1000
+
+
+@rule(SetRecovery)
+def set_recovery(call: Call, state: StateReader) -> Changes:
+    """Choose the people who can together replace the signing patient's key. This replaces an earlier choice."""
+    arguments: SetRecovery = call.arguments
+    did, _ = signing_patient(call, state)
+    _check_parties(arguments.parties, did, state)
+    if pending_recoveries(RECOVERIES.get(state, did), call.time_ms):
+        raise ContractError("recovery.under_way")
+    return Changes(RECOVERIES.put(RecoveryEntry(arguments.parties, ()), did), (RecoveryChosen(did),))
+
+
+def _check_parties(parties: tuple[bytes, ...], patient: bytes, state: StateReader) -> None:
+    if len(set(parties)) != len(parties) or len(parties) < RECOVERY_PARTIES_MIN or patient in parties:
+        raise ContractError("recovery.parties", "parties", least=RECOVERY_PARTIES_MIN)
+    people = [PEOPLE.get(state, party) for party in parties]
+    for place, person in enumerate(people):
+        if person is None:
+            raise ContractError("identity.unknown", f"parties[{place}]")
+        # Else the servers of two hospitals could take a patient over.
+        if KEPT_KEYS.get(state, parties[place]):
+            raise ContractError("recovery.kept_key", f"parties[{place}]")
+    if len({present_name(person.member, state) for person in people if person is not None}) < RECOVERY_PARTIES_MIN:
+        raise ContractError("recovery.one_member", "parties")
+
+
+@rule(StartRecovery)
+def start_recovery(call: Call, state: StateReader) -> Changes:
+    """Start a recovery: name a new key for a patient who lost theirs. One of the chosen people signs.
+
+    Attack: one of them keeps naming other keys, so that no recovery can be confirmed. So each person has one pending
+    recovery of their own.
+    """
+    arguments: StartRecovery = call.arguments
+    party, _ = signing_person(call, state)
+    entry = _recovery_by(arguments.patient, party, state)
+    cases = pending_recoveries(entry, call.time_ms)
+    if confirmed_recovery(cases) is not None:
+        raise ContractError("recovery.under_way", "patient")
+    if (
+        load_speaker(state, arguments.signing_key) is not None
+        or MEMBER_KEYS.get(state, arguments.signing_key) is not None
+    ):
+        raise ContractError("identity.key_in_use", "signing_key")
+    case = RecoveryCase(
+        signing_key=arguments.signing_key, first=party, started_ms=call.time_ms, second=None, confirmed_ms=None
+    )
+    event = RecoveryStarted(arguments.patient, party, arguments.signing_key)
+    others = (other for other in cases if other.first != party)
+    writes = _with_recoveries(arguments.patient, entry, *others, case)
+    writes |= AWAITED_KEYS.put(call.time_ms + RECOVERY_LIFETIME_MS, case.signing_key)
+    return Changes(writes, (event,))
+
+
+@rule(ConfirmRecovery)
+def confirm_recovery(call: Call, state: StateReader) -> Changes:
+    """Confirm a recovery as the second person, from another member. The waiting time begins."""
+    arguments: ConfirmRecovery = call.arguments
+    party, person = signing_person(call, state)
+    entry = _recovery_by(arguments.patient, party, state)
+    cases = pending_recoveries(entry, call.time_ms)
+    same = [case for case in cases if case.signing_key == arguments.signing_key]
+    if not same or confirmed_recovery(cases) is not None:
+        raise ContractError("recovery.not_found", "signing_key")
+    case = next((case for case in same if not are_one(_member_of(case.first, state), person.member, state)), None)
+    if case is None:
+        raise ContractError("recovery.one_member", "signers", member=person.member)
+    confirmed = replace(case, second=party, confirmed_ms=call.time_ms)
+    event = RecoveryConfirmed(arguments.patient, party, call.time_ms + RECOVERY_WAIT_MS)
+    return Changes(_with_recoveries(arguments.patient, entry, confirmed), (event,))
+
+
+@rule(ObjectToRecovery)
+def object_to_recovery(call: Call, state: StateReader) -> Changes:
+    """Stop a pending recovery. The patient's current key signs, so it is not lost."""
+    did, _ = signing_patient(call, state)
+    entry = RECOVERIES.get(state, did)
+    if entry is None or not pending_recoveries(entry, call.time_ms):
+        raise ContractError("recovery.not_found")
+    return Changes(_with_recoveries(did, entry), (RecoveryEnded(did),))
+
+
+@rule(FinishRecovery)
+def finish_recovery(call: Call, state: StateReader) -> Changes:
+    """Replace the patient's lost key after the waiting time. The new key signs, then a member's service key."""
+    arguments: FinishRecovery = call.arguments
+    if is_unclaimed(state, arguments.patient):
+        return _claim(call, state)
+    acting_member(call, state, position=1, count=2)
+    entry = RECOVERIES.get(state, arguments.patient)
+    case = confirmed_recovery(pending_recoveries(entry, call.time_ms))
+    if entry is None or case is None or case.confirmed_ms is None or case.signing_key != call.signers[0]:
+        raise ContractError("recovery.not_found", "patient")
+    if call.time_ms < case.confirmed_ms + RECOVERY_WAIT_MS:
+        raise ContractError("recovery.too_soon")
+    _check_keys(case.signing_key, arguments.sealing_key, state)
+    if load_speaker(state, case.signing_key) is not None:
+        raise ContractError("identity.key_in_use", "signers")
+    patient = PEOPLE.get(state, arguments.patient)
+    assert isinstance(patient, Patient), "only patients choose who recovers them"
+    after = replace(patient, signing_key=case.signing_key, sealing_key=arguments.sealing_key)
+    writes = (
+        _with_recoveries(arguments.patient, entry)
+        | PEOPLE.put(after, arguments.patient)
+        | SPEAKERS.put(SpeakerEntry(arguments.patient, patient.signing_key), case.signing_key)
+    )
+    return Changes(writes, (RecoveryEnded(arguments.patient), KeyRotated(arguments.patient, patient.member)))
+
+
+def _recovery_by(patient: bytes, party: bytes, state: StateReader) -> RecoveryEntry:
+    entry = RECOVERIES.get(state, patient)
+    if entry is None or party not in entry.parties:
+        raise ContractError("recovery.not_chosen", "signers")
+    return entry
+
+
+def _member_of(party: bytes, state: StateReader) -> str:
+    person = PEOPLE.get(state, party)
+    assert person is not None, "the person who started it is registered"
+    return person.member
+
+
+def _with_recoveries(patient: bytes, entry: RecoveryEntry, *cases: RecoveryCase) -> Writes:
+    return RECOVERIES.put(RecoveryEntry(entry.parties, cases), patient)
+
+
+# --- Claims -----------------------------------------------------------------------------------------------------------
+# A patient whom a hospital has registered without a key gets the file at its desk. The call is that of a recovery,
+# because programs of 0.5.0 must still prove the trail.
+
+
+CLAIMS = Table(Key("claimed").by_id("patient"), int, "The height at which a patient without a key got their first one")
+
+
+def began_without_key(state: StateReader, patient: bytes) -> bool:
+    """Tell whether a hospital has registered a patient without a key. They may have claimed the file since."""
+    return is_unclaimed(state, patient) or CLAIMS.get(state, patient) is not None
+
+
+def _claim(call: Call, state: StateReader) -> Changes:
+    """Give an unclaimed patient their first key. It signs first, then the members that have checked who they are."""
+    arguments: FinishRecovery = call.arguments
+    did, key = arguments.patient, call.signers[0]
+    _attesting_member(call, state, did, first=1)
+    _check_keys(key, arguments.sealing_key, state)
+    if load_speaker(state, key) is not None:
+        raise ContractError("identity.key_in_use", "signers")
+    before = known_patient(state, did)
+    writes = PEOPLE.put(replace(before, signing_key=key, sealing_key=arguments.sealing_key), did)
+    writes |= SPEAKERS.put(SpeakerEntry(did, before.signing_key), key)
+    return Changes(writes | KEPT_KEYS.put(None, did) | CLAIMS.put(call.height, did), (KeyRotated(did, call.payer),))
+
+
+def concerned_members(state: StateReader, patient: bytes) -> set[str]:
+    """Return a patient's hospital, and the members that have registered records of them."""
+    return {known_patient(state, patient).member, *CUSTODIANS.get(state, patient)}
+
+
+def _attesting_member(call: Call, state: StateReader, patient: bytes, *, first: int) -> str:
+    """Check the members that sign for a patient, from the position ``first`` on. Return the first of them.
+
+    One is enough for an unclaimed patient of whom it has all records, because it can open nothing that it lacks.
+    """
+    is_alone = len(call.signers) == first + 1 and is_unclaimed(state, patient)
+    count = first + (1 if is_alone else 2)
+    acting_member(call, state, position=count - 1, count=count)
+    other = call.payer if is_alone else _other_member(call, state, first)
+    concerned = concerned_members(state, patient)
+    attesting = {*all_names(other, state), *all_names(call.payer, state)}
+    # Attack: members without any relation to a patient appoint somebody who reads for them.
+    if not attesting & concerned:
+        raise ContractError("identity.other_hospital" if first or is_alone else "guardian.not_concerned", "patient")
+    if is_alone and not concerned <= attesting:
+        raise ContractError("identity.second_member_needed", "signers")
+    return other
+
+
+# --- Delegates --------------------------------------------------------------------------------------------------------
+# A parent can act for a child, or a daughter for her father. Delegates sign with their own key, and every trail shows
+# who acted. They cannot delegate further.
+
+
+DELEGATES_MAX = 16
+
+
+@rule(Delegate, makes=lambda transaction: transaction.arguments.delegate)
+def delegate(call: Call, state: StateReader) -> Changes:
+    """Let a person act for the signing patient, in some matters, until a time.
+
+    This replaces an earlier delegation to them.
+    """
+    arguments: Delegate = call.arguments
+    did, _ = signing_patient(call, state)
+    # Attack: a thief of the patient's key appoints a delegate, who can still act after the key was replaced.
+    if is_recovery_confirmed(state, did, call.time_ms):
+        raise ContractError("recovery.under_way")
+    writes = _delegated(call, state, did, arguments)
+    return Changes(writes, (DelegationMade(did, arguments.delegate, arguments.scopes, arguments.until_s),))
+
+
+def _delegated(call: Call, state: StateReader, patient: bytes, arguments: Delegate | AppointGuardian) -> Writes:
+    """Return the writes that let a person act for a patient.
+
+    Raises:
+        ContractError: the delegate, the scopes or the end are not valid, or the patient has too many delegates.
+    """
+    if arguments.delegate == patient:
+        raise ContractError("delegation.self", "delegate")
+    if PEOPLE.get(state, arguments.delegate) is None:
+        raise ContractError("delegation.unknown", "delegate")
+    # Attack: a hospital that a patient has shut out lets itself in by the key of her helper.
+    if KEPT_KEYS.get(state, arguments.delegate):
+        raise ContractError("delegation.kept_key", "delegate")
+    _check_scopes(arguments.scopes)
+    if arguments.until_s < call.time_s:
+        raise ContractError("delegation.period_over", "until_s")
+    others = [each for each in DELEGATES.get(state, patient) if is_delegate(state, patient, each, call.time_s)]
+    others = [each for each in others if each != arguments.delegate]
+    if len(others) >= DELEGATES_MAX:
+        raise ContractError("delegation.too_many", "delegate", most=DELEGATES_MAX)
+    entry = DelegationEntry(scopes=arguments.scopes, until_s=arguments.until_s, time_ms=call.time_ms, ended_ms=None)
+    return (
+        DELEGATIONS.put(entry, patient, arguments.delegate)
+        | DELEGATES.put((*others, arguments.delegate), patient)
+        | _without_guardian(call, state, patient, arguments.delegate, is_former=False)
+    )
+
+
+def _check_scopes(scopes: tuple[str, ...]) -> None:
+    if not scopes or len(set(scopes)) != len(scopes):
+        raise ContractError("delegation.scopes", "scopes")
+    for place, scope in enumerate(scopes):
+        if scope not in DELEGATED:
+            raise ContractError("delegation.scopes", f"scopes[{place}]")
+
+
+def is_delegate(state: StateReader, patient: bytes, delegate_did: bytes, time_s: int) -> bool:
+    """Tell whether a person has a delegation for a patient that has neither expired nor ended."""
+    entry = DELEGATIONS.get(state, patient, delegate_did)
+    return entry is not None and entry.ended_ms is None and time_s <= entry.until_s
+
+
+def _lacks_delegation(arguments: EndDelegation, state: StateReader) -> bytes | None:
+    return None if arguments.delegate in DELEGATES.get(state, arguments.patient) else arguments.delegate
+
+
+@rule(EndDelegation, lacks=_lacks_delegation)
+def end_delegation(call: Call, state: StateReader) -> Changes:
+    """End a delegation. The patient signs, or the delegate."""
+    arguments: EndDelegation = call.arguments
+    did, _ = signing_person(call, state)
+    if did not in (arguments.patient, arguments.delegate):
+        raise ContractError("delegation.not_yours", "signers")
+    writes = _ended_delegation(call, state, arguments.patient, arguments.delegate)
+    return Changes(writes, (DelegationEnded(arguments.patient, arguments.delegate, did),))
+
+
+def _ended_delegation(call: Call, state: StateReader, patient: bytes, delegate_did: bytes) -> Writes:
+    """Return the writes that end a person's right to act for a patient.
+
+    Raises:
+        ContractError: there is no such delegation, or it has expired or ended.
+    """
+    entry = DELEGATIONS.get(state, patient, delegate_did)
+    if entry is None or entry.ended_ms is not None or call.time_s > entry.until_s:
+        raise ContractError("delegation.not_found", "delegate")
+    after = replace(entry, ended_ms=call.time_ms)
+    left = tuple(each for each in DELEGATES.get(state, patient) if each != delegate_did)
+    return (
+        DELEGATIONS.put(after, patient, delegate_did)
+        | DELEGATES.put(left or None, patient)
+        | _without_guardian(call, state, patient, delegate_did, is_former=True)
+    )
+
+
+def _without_guardian(call: Call, state: StateReader, patient: bytes, did: bytes, *, is_former: bool) -> Writes:
+    """Return the writes after which a person is no guardian: a former one, or else somebody with a new delegation."""
+    attested = GUARDIANS.get(state, patient, did)
+    writes = GUARDIANS.put(None, patient, did) if attested else {}
+    if call.version >= 5 and is_former and attested:
+        writes |= FORMER_GUARDIANS.put(attested, patient, did)
+    elif FORMER_GUARDIANS.get(state, patient, did):
+        # A hospital must not end what this person does as the patient's own delegate.
+        writes |= FORMER_GUARDIANS.put(None, patient, did)
+    return writes
+
+
+# --- Guardians --------------------------------------------------------------------------------------------------------
+# Two members attest the person whom a court has appointed for a patient who cannot sign. A guardian acts as a delegate
+# does. Either member can end it, and so can the guardian, and the patient if they can sign. For an unclaimed
+# patient, such as a child, one member can be enough.
+
+
+@rule(AppointGuardian)
+def appoint_guardian(call: Call, state: StateReader) -> Changes:
+    """Let a guardian act for a patient. The service keys of two members sign, and one of them must know the patient."""
+    arguments: AppointGuardian = call.arguments
+    other = _attesting_member(call, state, arguments.patient, first=0)
+    # Attack: two members attest a delegate of the patient with a smaller scope, and so take away rights that the
+    # patient gave.
+    is_own = not GUARDIANS.get(state, arguments.patient, arguments.delegate)
+    if is_own and is_delegate(state, arguments.patient, arguments.delegate, call.time_s):
+        raise ContractError("guardian.delegated", "delegate")
+    writes = _delegated(call, state, arguments.patient, arguments)
+    writes |= GUARDIANS.put((other, call.payer), arguments.patient, arguments.delegate)
+    event = GuardianAppointed(
+        arguments.patient, arguments.delegate, call.payer, other, arguments.scopes, arguments.until_s
+    )
+    return Changes(writes, (event,))
+
+
+def _other_member(call: Call, state: StateReader, position: int) -> str:
+    """Return the member whose current service key signed at a position; the payer's signed last."""
+    signer = call.signers[position]
+    key = MEMBER_KEYS.get(state, signer)
+    member = None if key is None else MEMBERS.get(state, key.member)
+    if member is None or not member.roles or member.service_key != signer or member.name == call.payer:
+        raise ContractError("guardian.members", "signers")
+    return member.name
+
+
+@rule(EndGuardianship)
+def end_guardianship(call: Call, state: StateReader) -> Changes:
+    """End a guardian's rights. The service key of one of the two members that attested the guardian signs."""
+    arguments: EndGuardianship = call.arguments
+    acting_member(call, state, position=0, count=1)
+    if not {*all_names(call.payer, state)} & {*GUARDIANS.get(state, arguments.patient, arguments.delegate)}:
+        raise ContractError("guardian.not_found", "delegate")
+    writes = _ended_delegation(call, state, arguments.patient, arguments.delegate)
+    return Changes(writes, (GuardianshipEnded(arguments.patient, arguments.delegate, call.payer),))
+
+
+# --- Links ------------------------------------------------------------------------------------------------------------
+# A patient tells chosen readers, under a seal, that another DID is also theirs. The other DID and its signature are
+# inside the seal. So the ledger shows that a patient has a link, but not to which DID (docs/spec/records.md, Links).
+
+
+LINKS_MAX = 8
+
+
+class LinkEntry(Entry, frozen=True):
+    """A link of a patient: the same message for each reader, in an order that reveals nothing."""
+
+    link: bytes
+    sealed: tuple[bytes, ...]
+    time_ms: int
+
+
+LINKS = Table(Key("links").by_id("patient"), tuple[LinkEntry, ...], "A patient's active links", default=())
+
+
+@rule(LinkIdentity)
+def link(call: Call, state: StateReader) -> Changes:
+    """Store a patient's message about another DID. Only its readers can open it."""
+    arguments: LinkIdentity = call.arguments
+    did, _ = signing_patient(call, state)
+    links = LINKS.get(state, did)
+    if len(links) >= LINKS_MAX:
+        raise ContractError("link.too_many", "signers", most=LINKS_MAX)
+    made = LinkEntry(derived_id(call.tx_id), arguments.sealed, call.time_ms)
+    return Changes(LINKS.put((*links, made), did), (IdentityLinked(made.link, did),))
+
+
+@rule(UnlinkIdentity)
+def unlink(call: Call, state: StateReader) -> Changes:
+    """End a link. From now on, no member treats the two DIDs as one patient."""
+    arguments: UnlinkIdentity = call.arguments
+    did, _ = signing_patient(call, state)
+    links = LINKS.get(state, did)
+    left = tuple(each for each in links if each.link != arguments.link)
+    if left == links:
+        raise ContractError("link.not_found", "link")
+    return Changes(LINKS.put(left or None, did), (IdentityUnlinked(arguments.link, did),))
+
+
+# --- Changing hospital ------------------------------------------------------------------------------------------------
+
+
+@rule(ChooseMember)
+def choose_member(call: Call, state: StateReader) -> Changes:
+    """Make another member a patient's hospital. The patient or a delegate signs, then that member's service key.
+
+    The old hospital need not agree, or exist. It keeps the records that it has.
+    """
+    arguments: ChooseMember = call.arguments
+    acting_member(call, state, position=1, count=2)
+    did, patient, delegate = acting_patient(call, state, arguments.patient, "consent", count=2)
+    # Attack: the thief of a key chooses a hospital that the patient hides a topic from, which gets the labels' key.
+    if is_recovery_confirmed(state, did, call.time_ms):
+        raise ContractError("recovery.under_way")
+    if acts_for(call.payer, patient.member, state):
+        raise ContractError("identity.same_member", "payer")
+    moves = PATIENT_MOVES.get(state, did)
+    writes, listing = PEOPLE.put(replace(patient, member=call.payer), did), moves.listing
+    if SEALED_RULES.get(state, did) is not None:
+        listing = listing or (patient.member,)
+        if not any(acts_for(call.payer, member, state) for member in listing):
+            writes, listing = writes | listed_at(state, did, call.payer, call.height), (*listing, call.payer)
+    before = (patient.member, *(member for member in moves.before if member != call.payer))
+    writes |= PATIENT_MOVES.put(PatientMoves(before, listing), did)
+    return Changes(writes, (PatientMoved(did, call.payer, patient.member, delegate),))
+
+
+@rule(Follow)
+def follow(call: Call, state: StateReader) -> Changes:
+    """Let everything that a patient has given a practitioner by name hold at the practitioner's new hospital."""
+    arguments: Follow = call.arguments
+    did, _, delegate = acting_patient(call, state, arguments.patient, "consent")
+    if is_recovery_confirmed(state, did, call.time_ms):
+        raise ContractError("recovery.under_way")
+    person, move = PEOPLE.get(state, arguments.practitioner), MOVES.get(state, arguments.practitioner)
+    if not isinstance(person, Practitioner) or move is None:
+        raise ContractError("identity.not_moved", "practitioner")
+    # Attack: the practitioner moves again while the patient reads the question.
+    if person.member != arguments.member:
+        raise ContractError("identity.moved", "member")
+    event = PractitionerFollowed(did, arguments.practitioner, person.member, delegate)
+    return Changes(FOLLOWED.put(move.number, did, arguments.practitioner), (event,))

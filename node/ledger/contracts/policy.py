@@ -1,0 +1,539 @@
+"""Decides whether a patient's consents permit something, and by which provision (docs/spec/contracts/decision.md).
+
+The decision reads no state. ``node.ledger.contracts.access`` finds the consents for it.
+"""
+
+from collections.abc import Container, Iterable, Sequence
+from itertools import pairwise
+from operator import itemgetter
+from typing import Literal, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import covers, purposes_above
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
+from node.ledger.contracts.entries import ConsentEntry
+
+K = TypeVar("K")
+
+
+# --- Aspects of a record ----------------------------------------------------------------------------------------------
+# Consents have to permit each combination of a record's categories and labels.
+
+
+class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """All known facts about a record that consents can refer to.
+
+    Attributes:
+        categories: all its categories.
+        labels: for each of its labels, the tags with which a rule may name it; empty without labels.
+        days: its earliest and its latest day (20261103).
+        together: its wholes and parts with all their versions, such as the text of a letter. The ledger has none.
+        doubtful: those in ``together`` that only may belong to it, because this member has lost their links.
+        suspected: the tags of narrower labels that it may deserve, because its own label is general.
+        is_partial: this member does not hold the record, so its holders may know more.
+        marks: the marks of the hospital keys with which it is labelled. The ledger does not use them.
+    """
+
+    categories: tuple[str, ...]
+    labels: tuple[tuple[bytes, ...], ...]
+    days: tuple[int, int]
+    together: tuple[bytes, ...] = ()
+    doubtful: tuple[bytes, ...] = ()
+    suspected: tuple[bytes, ...] = ()
+    is_partial: bool = False
+    marks: tuple[bytes, ...] = ()
+
+    def without_doubts(self) -> "RecordFacts":
+        """Return the facts with only the wholes and parts that are certain."""
+        return replace(self, together=tuple(each for each in self.together if each not in self.doubtful), doubtful=())
+
+
+class Aspects:
+    """The aspects of a record as bits of a number: each category together with each label, and the record as a whole.
+
+    So one comparison with a provision is enough to find all matching aspects.
+
+    Attack: a record with all categories and many labels, about which a block would need a hundred decisions.
+
+    Attributes:
+        all: all bits.
+        whole: the bit of the record as a whole: its main category with all its tags.
+        categories: all categories of the record.
+        days: its earliest and its latest day. For the record as a whole, use the days of the request.
+    """
+
+    __slots__ = ("_marks", "_of_category", "_of_tag", "all", "categories", "days", "whole")
+
+    def __init__(self, known: RecordFacts, category: str, tags: tuple[bytes, ...]) -> None:
+        """Give each aspect a bit. ``category`` and ``tags`` belong to the record as a whole."""
+        self.categories, labels, self.days = known.categories, known.labels, known.days
+        self._marks = known.marks
+        width = len(labels) or 1
+        count = width * len(self.categories)
+        self.whole, self.all = 1 << count, (2 << count) - 1
+        self._of_category = {category: self.whole}
+        every_label, every_category = (1 << width) - 1, 0
+        for place, each in enumerate(self.categories):
+            self._of_category[each] = self._of_category.get(each, 0) | every_label << width * place
+            every_category |= 1 << width * place
+        self._of_tag = dict.fromkeys(tags, self.whole)
+        for place, label in enumerate(labels):
+            for tag in label:
+                self._of_tag[tag] = self._of_tag.get(tag, 0) | every_category << place
+
+    def named_by(self, provision: Provision) -> int:
+        """Return the aspects whose category and label a provision names."""
+        named = self.all
+        if provision.categories:
+            named = _any(self._of_category, provision.categories)
+        # A denial that lacks the tags under one of the record's keys may mean any of its labels.
+        if self._marks and provision.effect == "deny" and not all(covers(provision.tags, each) for each in self._marks):
+            return named
+        return named & _any(self._of_tag, provision.tags) if provision.tags else named
+
+
+def _any(bits: dict[K, int], names: Iterable[K]) -> int:
+    found = 0
+    for name in names:
+        found |= bits.get(name, 0)
+    return found
+
+
+# --- The decision -----------------------------------------------------------------------------------------------------
+# In one consent, the deepest provision whose ancestors all match decides. At equal depth, a denial wins. A denial
+# inside a grant only limits that grant. One active grant is enough to permit, unless an active exclusion matches. If
+# nothing matches, the answer is no. The ledger, the custodian and non-binding checks all use the same function.
+#
+# A declared treatment counts as the last grant. The patient did not choose it, so a denial inside a grant limits it
+# too.
+
+
+_Found = tuple[int, str, tuple[int, ...], int | None]
+_Matching = tuple[int, str, tuple[int, ...], int | None, int]
+# The deepest provision decides. At equal depth, a denial wins ("deny" is before "permit" in the alphabet), and then the
+# first provision.
+_PRECEDENCE = itemgetter(0, 1, 2)
+Reason = Literal["own", "emergency", "granted", "excluded", "narrowed", "hidden", "spent", "uncovered"]
+NAMED_MAX = 3
+DAY_MAX = 9999_12_31
+UNDATED = (0, DAY_MAX)
+
+_DIFFERENCES = {
+    "period": "is not in force at this time",
+    "actor": "is for others",
+    "action": "is for other actions",
+    "purpose": "is for other purposes",
+    "category": "is for other categories",
+    "tag": "is for other labels",
+    "record": "is for other records",
+    "day": "is for records of other days",
+    "kind": "does not cover all categories, labels and days of the record",
+}
+
+_PLURALS = {"study": "studies"}
+
+
+class Request(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """The question for the policy: who wants to do what with which record, for what purpose, and when.
+
+    If a member acts by itself, ``practitioner`` is None and ``role`` is empty. ``role`` has the form of provisions,
+    such as ``north/physician``. ``care_teams`` are the patient's teams with this practitioner, and ``study`` is the
+    study for which they read. ``records`` are all versions of the record. A provision that names one version applies to
+    all. Otherwise, a correction would escape an exclusion. ``days`` are the earliest and latest possible day of the
+    record (``days_of``).
+
+    ``aspects`` is everything that is known of the record. If given, the consents have to permit each aspect.
+    Provisions that name one of the ``wider_purposes`` match too. ``successors`` have taken over from ``member``.
+    Consents from up to ``asleep_until_ms`` were given before the practitioner changed hospital. The grants of
+    ``excluded_delegates`` permit nothing, because the record is hidden from them.
+    """
+
+    practitioner: bytes | None
+    member: str
+    role: str
+    action: str
+    purpose: str
+    records: tuple[bytes, ...]
+    category: str
+    tags: tuple[bytes, ...]
+    days: tuple[int, int]
+    time_s: int
+    care_teams: tuple[bytes, ...] = ()
+    study: bytes | None = None
+    aspects: Aspects | None = None
+    wider_purposes: tuple[str, ...] = ()
+    successors: tuple[str, ...] = ()
+    asleep_until_ms: int = 0
+    excluded_delegates: tuple[bytes, ...] = ()
+
+    @classmethod
+    def of_member(cls, member: str, *, action: str, purpose: str, time_s: int) -> "Request":
+        """Return the request of a member that acts by itself, still without a record."""
+        return cls(
+            practitioner=None,
+            member=member,
+            role="",
+            action=action,
+            purpose=purpose,
+            records=(),
+            category="",
+            tags=(),
+            days=UNDATED,
+            time_s=time_s,
+        )
+
+    def of_colleague(self) -> "Request":
+        """Return the same request by somebody whom no consent names, with the same hospital and role."""
+        return replace(self, practitioner=None, care_teams=())
+
+    @property
+    def categories(self) -> set[str]:
+        """All categories of the record, as far as they are known."""
+        return {self.category} if self.aspects is None else {self.category, *self.aspects.categories}
+
+    def by(self, known: RecordFacts) -> "Request":
+        """Return this request for a decision with everything that is known of the record."""
+        return replace(self, aspects=Aspects(known, self.category, self.tags))
+
+    def at_holder(self, known: RecordFacts | None) -> list["Request"]:
+        """Return the further requests that a record's holder decides. The patient's consents must permit all of them.
+
+        The first has everything that is ``known`` of the record. The second also counts the purposes above this one,
+        the record's wholes and parts, its suspected labels, and the marks of its label keys. It is decided in addition,
+        so it widens only denials.
+        """
+        wider = purposes_above(self.purpose)
+        if known is None:
+            return [replace(self, wider_purposes=wider)] if wider or self.excluded_delegates else []
+        if not (wider or known.together or known.suspected or known.marks):
+            return [self.by(known)]
+        records, tags = (*self.records, *known.together), (*self.tags, *known.suspected)
+        return [
+            self.by(replace(known, marks=())),
+            replace(self, records=records, tags=tags, wider_purposes=wider).by(known),
+        ]
+
+
+def days_of(year: int, day: int = 0) -> tuple[int, int]:
+    """Return the earliest and the latest day (20261103) of a record, from its year or its day. 0 means unknown."""
+    if day:
+        return day, day
+    return (year * 10_000 + 101, year * 10_000 + 1231) if year else UNDATED
+
+
+class Decision(msgspec.Struct, frozen=True, gc=False):
+    """The decision, the consent and the provision that decided, and the last second of the permission.
+
+    ``path`` leads to the provision, counted from 1 at each level: () is the consent's root, and (2, 1) is the first
+    provision inside its second one.
+    """
+
+    is_permitted: bool
+    reason: Reason
+    consent: bytes | None = None
+    path: tuple[int, ...] = ()
+    end_s: int | None = None
+
+    @property
+    def code(self) -> str:
+        """``ok``, or the code of all refusals by consent. The code does not reveal which provision decided."""
+        return "ok" if self.is_permitted else "consent.denied"
+
+
+OWN = Decision(True, "own")
+BECAUSE_OWN = "patients may always read their own records"
+UNCOVERED = Decision(False, "uncovered")
+EMERGENCY = Decision(True, "emergency")
+CLAIM = Decision(True, "granted", BY_CLAIM)
+
+
+def decide(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request, spent: Container[bytes] = ()) -> Decision:
+    """Decide one request by a patient's consents and exclusions, given with their ids.
+
+    ``spent`` are the consents whose limits this practitioner has reached. If several grants permit, the first one
+    without limits is chosen, so that no use is wasted; otherwise the first.
+    """
+    granted: Decision | None = None
+    is_limited, is_narrowed = True, False
+    refused = UNCOVERED
+    for consent, entry in consents:
+        if entry.ended_ms is not None or (is_narrowed and consent == BY_TREATMENT):
+            continue
+        if not is_limited and not entry.is_exclusion:
+            continue  # A grant without limits permits already. Only an exclusion can change that.
+        root, aspects = entry.provision, request.aspects
+        found = _deciding(root, request) if aspects is None else _strictest(root, request, aspects)
+        if request.asleep_until_ms and found and found[1] == "permit" and entry.time_ms <= request.asleep_until_ms:
+            # After a move, a denial by name still holds. A permit only holds if it does not depend on the name.
+            other = request.of_colleague()
+            found = _deciding(root, other) if aspects is None else _strictest(root, other, aspects)
+        if found is None:
+            continue
+        _, effect, path, end_s = found
+        if entry.is_exclusion:
+            if effect == "deny":
+                return Decision(False, "excluded", consent, path)
+        elif effect == "deny":
+            refused, is_narrowed = Decision(False, "narrowed", consent, path), True
+        elif entry.delegate in request.excluded_delegates:
+            refused = Decision(False, "hidden", consent, path)
+        elif consent in spent:
+            refused = Decision(False, "spent", consent, path)
+        elif granted is None or (is_limited and not has_limits(entry)):
+            granted = Decision(True, "granted", consent, path, end_s)
+            is_limited = has_limits(entry)
+    return granted or refused
+
+
+def decide_as_holder(
+    consents: Sequence[tuple[bytes, ConsentEntry]], request: Request, known: RecordFacts | None, ledgers: Decision
+) -> Decision:
+    """Decide as a record's holder does, after the ledger has decided. The result is never less strict.
+
+    All consents count, not only the one that the ledger chose: it may be too narrow for what is ``known``. Other
+    consents with limits are left out, because the ledger counts no use of them.
+    """
+    counted = [(name, entry) for name, entry in consents if name == ledgers.consent or not has_limits(entry)]
+    decision = ledgers
+    for before, stricter in pairwise((request, *request.at_holder(known))):
+        if not decision.is_permitted:
+            break
+        # One grant must permit all requests. Otherwise a grant for a part would lift a denial of its whole.
+        counted = [each for each in counted if each[1].is_exclusion or decide([each], before).is_permitted]
+        decision = decide_emergency(consents, stricter) if ledgers is EMERGENCY else decide(counted, stricter)
+        if decision.consent == BY_TREATMENT:
+            decision = decide(for_treatment(consents, stricter), stricter)
+    return decision
+
+
+def for_treatment(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request) -> list[tuple[bytes, ConsentEntry]]:
+    """Return what decides whether a treatment permits a request: the treatment, exclusions, and grants that deny it."""
+    return [
+        (name, entry)
+        for name, entry in consents
+        if name == BY_TREATMENT or entry.is_exclusion or decide([(name, entry)], request).reason == "narrowed"
+    ]
+
+
+def has_limits(entry: ConsentEntry) -> bool:
+    """Tell whether the ledger counts the reads under a consent."""
+    return entry.uses is not None or entry.records_max is not None
+
+
+def decide_emergency(consents: Iterable[tuple[bytes, ConsentEntry]], request: Request) -> Decision:
+    """Decide a request in an emergency. It needs no grant, and only exclusions that include emergencies apply."""
+    shut = [(consent, entry) for consent, entry in consents if entry.is_exclusion and entry.emergency]
+    decision = decide(shut, request)
+    return EMERGENCY if decision is UNCOVERED else decision
+
+
+def _strictest(root: Provision, request: Request, aspects: Aspects) -> _Found | None:
+    """Return the decision of one consent about all aspects of a record.
+
+    A denial if it denies any aspect, a permit if it permits all.
+    """
+    matching: list[_Matching] = []
+    _match(root, request, aspects, aspects.all, (), None, matching)
+    matching.sort(key=_PRECEDENCE)
+    permit, end_s, left = None, None, aspects.all
+    for each in matching:
+        _, effect, path, its_end_s, bits = each
+        if not bits & left:
+            continue
+        if effect == "deny":
+            return len(path), effect, path, its_end_s
+        permit, end_s, left = permit or each, _earlier(end_s, its_end_s), left & ~bits
+    return None if left or permit is None else (len(permit[2]), permit[1], permit[2], end_s)
+
+
+def _match(
+    provision: Provision,
+    request: Request,
+    aspects: Aspects,
+    bits: int,
+    path: tuple[int, ...],
+    end_s: int | None,
+    found: list[_Matching],
+) -> None:
+    """Add the provisions that match, including all above them, and the aspects to which they apply."""
+    bits &= aspects.named_by(provision)
+    if provision.days.start is not None or provision.days.end is not None:
+        is_permit = provision.effect == "permit"
+        if not _is_of_days(provision, request.days, certainly=not is_permit):
+            bits &= ~aspects.whole
+        if not _is_of_days(provision, aspects.days, certainly=is_permit):
+            bits &= aspects.whole
+    if not bits or _differs_for_all(provision, request):
+        return
+    end_s = _earlier(end_s, provision.period.end)
+    found.append((-len(path), provision.effect, path, end_s, bits))
+    for place, child in enumerate(provision.provisions, start=1):
+        _match(child, request, aspects, bits, (*path, place), end_s, found)
+
+
+def _deciding(provision: Provision, request: Request) -> _Found | None:
+    # For each aspect, keep the deepest match with its effect, path and earliest end. At equal depth, keep the first
+    # denial, or else the first.
+    if difference(provision, request):
+        return None
+    best: _Found = (0, provision.effect, (), provision.period.end)
+    for place, child in enumerate(provision.provisions, start=1):
+        below = _deciding(child, request)
+        if below is None:
+            continue
+        depth = below[0] + 1
+        if depth > best[0] or (depth == best[0] and below[1] == "deny" and best[1] == "permit"):
+            best = (depth, below[1], (place, *below[2]), _earlier(provision.period.end, below[3]))
+    return best
+
+
+def _earlier(one: int | None, other: int | None) -> int | None:
+    if one is None or other is None:
+        return other if one is None else one
+    return min(one, other)
+
+
+def difference(provision: Provision, request: Request) -> str:
+    """Return the first criterion of a provision, without its parents, that does not match a request.
+
+    Empty if all match.
+
+    The ledger at most knows the year of a record. With only the year, a permit matches if the day is possible, and a
+    denial only if the day is certain. ``Request.aspects`` use everything that is known, and are strict.
+    """
+    if differs := _differs_for_all(provision, request):
+        return differs
+    if provision.categories and request.category not in provision.categories:
+        return "category"
+    if provision.tags and not any(tag in provision.tags for tag in request.tags):
+        return "tag"
+    return "" if _is_of_days(provision, request.days, certainly=provision.effect == "deny") else "day"
+
+
+def _differs_for_all(provision: Provision, request: Request) -> str:
+    """Return the first criterion of a provision that matches no aspect of the record."""
+    period = provision.period
+    if (period.end is not None and request.time_s > period.end) or (
+        period.start is not None and request.time_s < period.start
+    ):
+        return "period"
+    if not _is_for(provision, request):
+        return "actor"
+    purposes = provision.purposes
+    if purposes and request.purpose not in purposes and not any(each in purposes for each in request.wider_purposes):
+        return "purpose"
+    if provision.actions and request.action not in provision.actions:
+        return "action"
+    is_other = provision.records and set(provision.records).isdisjoint(request.records)
+    return "record" if is_other else ""
+
+
+def _is_for(provision: Provision, request: Request) -> bool:
+    if request.practitioner in provision.practitioners or request.member in provision.members:
+        return True
+    if request.role in provision.roles or request.study in provision.studies:
+        return True
+    if provision.care_teams and any(team in provision.care_teams for team in request.care_teams):
+        return True
+    return names_nobody(provision)
+
+
+def names_nobody(provision: Provision) -> bool:
+    """Tell whether a provision names no actor, and so applies to everybody (IHE Privacy Consent on FHIR)."""
+    named = provision.practitioners or provision.members or provision.roles
+    return not (named or provision.care_teams or provision.studies)
+
+
+def _is_of_days(provision: Provision, days: tuple[int, int], *, certainly: bool) -> bool:
+    period = provision.days
+    if period.start is None and period.end is None:
+        return True
+    first = 0 if period.start is None else period.start
+    last = DAY_MAX if period.end is None else period.end
+    earliest, latest = days
+    if certainly:
+        return earliest >= first and latest <= last
+    return latest >= first and earliest <= last
+
+
+def explain(decision: Decision, consents: Sequence[tuple[bytes, ConsentEntry]], request: Request) -> str:
+    """Explain a decision in words. Only the patient and their delegates may see this."""
+    if decision.reason == "own":
+        return BECAUSE_OWN
+    if decision.reason == "uncovered":
+        return _why_uncovered(consents, request)
+    if decision.consent == BY_TREATMENT:
+        return f"{request.member} has declared a treatment, and no exclusion forbids this"
+    assert decision.consent is not None, "all other reasons name the consent that decided"
+    entry = dict(consents)[decision.consent]
+    name = entry.kind.id(decision.consent)
+    where = f"{name}, {provision_name(decision.path)}"
+    verbs = {
+        "granted": "permits it",
+        "excluded": "shuts it out, whatever is granted",
+        "narrowed": "leaves it out of what that consent grants",
+        "hidden": "would permit it, but the record is hidden from the delegate who granted it",
+        "spent": "would permit it, but its limits for this practitioner are spent",
+    }
+    return f"{where}, {verbs[decision.reason]}: {_describe(_provision_at(entry.provision, decision.path))}"
+
+
+def _why_uncovered(consents: Sequence[tuple[bytes, ConsentEntry]], request: Request) -> str:
+    reasons = [
+        f"{'the treatment' if consent == BY_TREATMENT else IdKind.CONSENT.id(consent)} "
+        f"{_DIFFERENCES[difference(entry.provision, request) or 'kind']}"
+        for consent, entry in consents
+        if not entry.is_exclusion and entry.ended_ms is None
+    ]
+    if not reasons:
+        return "no consent in force speaks of this asker"
+    more = f"; and {len(reasons) - NAMED_MAX} more" if len(reasons) > NAMED_MAX else ""
+    return "no consent covers it: " + "; ".join(reasons[:NAMED_MAX]) + more
+
+
+def provision_name(path: tuple[int, ...]) -> str:
+    """Name a provision by its position: ``the consent itself``, or for example ``provision 2.1``."""
+    return f"provision {'.'.join(map(str, path))}" if path else "the consent itself"
+
+
+def _provision_at(root: Provision, path: tuple[int, ...]) -> Provision:
+    """Return the provision at a position."""
+    for place in path:
+        root = root.provisions[place - 1]
+    return root
+
+
+def _describe(provision: Provision) -> str:
+    """Describe a provision without its parents in words. People and labels are counted, not named."""
+    parts: list[str] = [provision.effect]
+    for word, values in (
+        ("member", provision.members),
+        ("role", provision.roles),
+        ("action", provision.actions),
+        ("purpose", provision.purposes),
+        ("category", provision.categories),
+    ):
+        if values:
+            parts.append(f"{word} {', '.join(values)}")
+    for word, count in (
+        ("practitioner", len(provision.practitioners)),
+        ("care team", len(provision.care_teams)),
+        ("study", len(provision.studies)),
+        ("label", len(provision.tags)),
+        ("record", len(provision.records)),
+    ):
+        if count:
+            parts.append(f"{count} {word if count == 1 else _PLURALS.get(word, f'{word}s')}")
+    if provision.days.start is not None or provision.days.end is not None:
+        first, last = show_day(provision.days.start), show_day(provision.days.end)
+        parts.append(f"records of {first or '...'} to {last or '...'}")
+    return "; ".join(parts)
+
+
+def show_day(day: int | None) -> str | None:
+    """Write a day such as 20261103 as 2026-11-03. An open end is None."""
+    return None if day is None else f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}"

@@ -1,0 +1,93 @@
+"""Reads the current protocol version and the next upgrade from the state, so that every node gets the same answer."""
+
+from caretrace.protocol.declaring import Key, StateReader, Table, Writes
+from caretrace.protocol.members import AssignPrefix, Upgrade, upgrade_of
+from caretrace.protocol.product_state import COMPANY_PREFIXES
+from caretrace.protocol.versions import FORM
+from node.ledger.contracts.entries import MEMBER_NAMES, PROPOSAL_LIST, PROPOSALS, Entry
+from node.ledger.contracts.treatment import all_treating
+
+
+class ProtocolEntry(Entry, frozen=True):
+    """The version in force from version 1 on, and the height of the newest block.
+
+    Each block writes its height here. A program that only knows version 0 does not do this. So it computes another
+    state for every such block, and stops at whichever block it reaches first.
+    """
+
+    version: int
+    height: int
+
+
+PROTOCOL = Table(Key("protocol"), ProtocolEntry, "The protocol version in force, from version 1 on")
+
+
+def version_in_force(state: StateReader) -> int:
+    """Return the protocol version of the newest block."""
+    entry = PROTOCOL.get(state)
+    return 0 if entry is None else entry.version
+
+
+def scheduled_upgrade(state: StateReader) -> Upgrade | None:
+    """Return the next upgrade that the members have accepted, or None."""
+    upgrades = [upgrade_of(each.prefix) for each in COMPANY_PREFIXES.get(state)]
+    next_version = version_in_force(state) + 1
+    due = [each for each in upgrades if each is not None and each.version == next_version]
+    return min((each for each in due if _is_in_time(each, state)), key=lambda each: each.at_ms, default=None)
+
+
+def version_at(state: StateReader, time_ms: int) -> int:
+    """Return the protocol version of a block of this time that follows this state."""
+    upgrade = scheduled_upgrade(state)
+    return upgrade.version if upgrade and upgrade.at_ms <= time_ms else version_in_force(state)
+
+
+def header_version(state: StateReader, time_ms: int) -> int:
+    """Return what the header of such a block states. Verifiers reject a header above the version that they know.
+
+    So only the first block of a version above ``FORM`` states it: the fence. It is empty, so no receipt shows it. An
+    older node must pass it, and stops there. Without it, a node that catches up would only find another result.
+    """
+    version = version_at(state, time_ms)
+    return version if version > version_in_force(state) else min(version, FORM)
+
+
+def is_fence(stated_version: int) -> bool:
+    """Tell whether a header is a fence. The next block follows at once, so that proofs of the state do not end here."""
+    return stated_version > FORM
+
+
+def _is_in_time(upgrade: Upgrade, state: StateReader) -> bool:
+    """Tell whether the members accepted an upgrade before its time. Otherwise, nobody could have prepared for it."""
+    proposal = PROPOSAL_LIST.get(state).newest
+    while proposal is not None:
+        entry = PROPOSALS.get(state, proposal)
+        assert entry is not None, "every proposal in the chain exists"
+        change = entry.change
+        if (
+            entry.ending == "accepted"
+            and isinstance(change, AssignPrefix)
+            and change == upgrade.proposed_by(change.name)
+        ):
+            return entry.ended_ms is not None and entry.ended_ms < upgrade.at_ms
+        proposal = entry.previous
+    return False
+
+
+def begin_block(state: StateReader, version: int, height: int) -> Writes:
+    """Return what a block writes before its first call: from version 1 on, its protocol version."""
+    if version == 0:
+        return {}
+    writes = PROTOCOL.put(ProtocolEntry(version, height))
+    if version > version_in_force(state):
+        # The upgrade is done, so remove its prefix, which belongs to no company.
+        prefixes = COMPANY_PREFIXES.get(state)
+        kept = tuple(each for each in prefixes if not _has_served(upgrade_of(each.prefix), version))
+        writes |= COMPANY_PREFIXES.put(kept or None)
+        if version == 3:
+            writes |= all_treating(MEMBER_NAMES.get(state))
+    return writes
+
+
+def _has_served(upgrade: Upgrade | None, version: int) -> bool:
+    return upgrade is not None and upgrade.version <= version

@@ -1,0 +1,710 @@
+"""The rules about records: registration, corrections, copies, releases and erasure.
+
+``record_state`` has what other rules look up about a record.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import EMERGENCY_ROLES, RETENTION_BASES, categories_in
+from caretrace.protocol.declaring import Key, StateReader, Table, Writes
+from caretrace.protocol.erasure_certificate import HOLDERS, Holder, HoldersEntry
+from caretrace.protocol.record import (
+    REGISTERED_MAX,
+    YEAR_MIN,
+    AmendRecord,
+    AmendRecordOfKinds,
+    CopyTakenBack,
+    CorrectionRefused,
+    CorrectionRequested,
+    DestroyedRecord,
+    ErasureRequested,
+    HoldRecord,
+    Kinds,
+    LabelsReleased,
+    NewRecord,
+    RecordAddedAgain,
+    RecordAmended,
+    RecordDestroyed,
+    RecordHeld,
+    RecordRegistered,
+    RecordReleased,
+    RecordRetained,
+    RefuseCorrection,
+    RegisterRecord,
+    RegisterRecordOfKinds,
+    RegisterRecords,
+    RegisterRepeatingRecords,
+    ReleaseLabels,
+    ReleaseRecord,
+    RepeatingRecord,
+    RequestCorrection,
+    RequestErasure,
+    RetainRecord,
+    TakeBackCopy,
+    release_preimage,
+)
+from caretrace.protocol.signatures import SignatureError, verify_signature
+from caretrace.protocol.transaction import Transaction, derived_id, joint_ids
+from node.ledger.contracts.access import (
+    about_record,
+    decide_at_holder,
+    decided_at_once,
+    exclusions_naming,
+    standing_consents,
+)
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBERS,
+    PEOPLE,
+    RECORDS,
+    Entry,
+    Patient,
+    Practitioner,
+    RecordEntry,
+    acts_for,
+    all_names,
+    former_hospitals,
+    load_member,
+    present_name,
+    successors_of,
+)
+from node.ledger.contracts.policy import RecordFacts, Request, days_of, decide
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import (
+    KINDS,
+    PAGED_VERSIONS_MAX,
+    VERSIONS_MAX,
+    custodians_record,
+    is_owed,
+    join_kinds,
+    keeping_members,
+    kinds_of,
+    known_by,
+    known_record,
+    load_holders,
+    load_known,
+    load_versions,
+    owed,
+    own_holders,
+    serving_members,
+    settled,
+    taken_back_from,
+    with_version,
+)
+from node.ledger.contracts.rule import Call, Changes, ConsentCheck, ContractError, Overlay, rule
+from node.ledger.contracts.signers import (
+    KEPT_KEYS,
+    acting_member,
+    is_guardian,
+    is_removed,
+    known_patient,
+    load_speaker,
+    may_act,
+    reads_as_patient,
+    signing_patient,
+    signing_person,
+    validity,
+)
+
+# --- Registration, corrections and copies -----------------------------------------------------------------------------
+# The ledger has a short public description of each record, never its content.
+
+
+YEAR_SECONDS = 31_556_952
+HOLDERS_MAX = 16
+
+
+def _check_to_register(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+    did, payer = transaction.arguments.patient, transaction.body.payer
+    patient = PEOPLE.get(state, did)
+    # The sponsor may add to a patient's file without a consent.
+    if patient is None or acts_for(payer, patient.member, state):
+        return None
+    return ConsentCheck(patient=did, practitioner=None, member=payer)
+
+
+class _Description(msgspec.Struct, frozen=True, kw_only=True):
+    """The description of a new record, from any form of the call."""
+
+    kinds: Kinds
+    tags: tuple[bytes, ...]
+    commitment: bytes
+    pointer: bytes
+
+    @property
+    def category(self) -> str:
+        """The main category."""
+        return self.kinds.categories[0]
+
+    @property
+    def year(self) -> int:
+        """The year. 0 if it is unknown, or if there are several."""
+        return self.kinds.first_year if self.kinds.first_year == self.kinds.last_year else 0
+
+
+@rule(RegisterRecordOfKinds, checks_consents=_check_to_register)
+@rule(RegisterRecord, checks_consents=_check_to_register)
+def register(call: Call, state: StateReader) -> Changes:
+    """Register a record of a patient, as its custodian.
+
+    The patient's sponsor may do this. Another member needs a consent for the action ``correct`` and the purpose
+    treatment. In FHIR, ``correct`` includes adding to a file.
+    """
+    arguments: RegisterRecord | RegisterRecordOfKinds = call.arguments
+    acting_member(call, state, position=0, count=1)
+    stated = _stated(call)
+    patient = known_patient(state, arguments.patient)
+    if not acts_for(call.payer, patient.member, state) and not _may_add(call, state, arguments.patient, stated):
+        raise ContractError("record.not_permitted", "patient")
+    record = derived_id(call.tx_id)
+    event = RecordRegistered(record, arguments.patient, call.payer, stated.category)
+    return Changes(_added(call, state, arguments.patient, stated, record), (event,))
+
+
+def records_at_once(state: StateReader, patient: bytes, member: str, *, call: Call | None = None) -> int:
+    """Return how many records of a patient a member may register in one call.
+
+    ``call`` is given while it is being executed.
+
+    For members other than the sponsor, the patient's consents decide about each record.
+    """
+    person = PEOPLE.get(state, patient)
+    if person is None or acts_for(member, person.member, state):
+        return REGISTERED_MAX
+    return max(1, min(REGISTERED_MAX, decided_at_once(state, patient, None, member, call=call)))
+
+
+@rule(RegisterRepeatingRecords, checks_consents=_check_to_register, reads=lambda call: len(call.records))
+@rule(RegisterRecords, checks_consents=_check_to_register, reads=lambda call: len(call.records))
+def register_together(call: Call, state: StateReader) -> Changes:
+    """Register several records of a patient, under the same rules as single records."""
+    arguments: RegisterRecords = call.arguments
+    acting_member(call, state, position=0, count=1)
+    patient = known_patient(state, arguments.patient)
+    most = records_at_once(state, arguments.patient, call.payer, call=call)
+    if len(arguments.records) > most:
+        raise ContractError("record.too_many", "records", most=most)
+    ids = joint_ids(call.signers[0], arguments.salt, len(arguments.records))
+    if RECORDS.get(state, ids[0]) is not None:
+        raise ContractError("record.salt_used", "salt")
+    draft, events = Overlay(state), list[RecordRegistered]()
+    is_sponsor = acts_for(call.payer, patient.member, state)
+    for place, (record, said) in enumerate(zip(ids, arguments.records, strict=True)):
+        stated = _stated_kinds(said, call, f"records[{place}].")
+        if not is_sponsor and not _may_add(call, state, arguments.patient, stated):
+            raise ContractError("record.not_permitted", f"records[{place}]")
+        draft.apply(_added(call, draft, arguments.patient, stated, record))
+        told = (record, arguments.patient, call.payer, stated.category)
+        if isinstance(said, RepeatingRecord) and said.repeats is not None:
+            _check_erased(state, said.repeats, arguments.patient, f"records[{place}].repeats")
+            events.append(RecordAddedAgain(*told, said.repeats))
+        else:
+            events.append(RecordRegistered(*told))
+    return Changes(draft.writes(), tuple(events))
+
+
+def _check_erased(state: StateReader, record: bytes, patient: bytes, field: str) -> None:
+    entry = RECORDS.get(state, record)
+    if entry is None or entry.patient != patient:
+        raise ContractError("record.not_found", field)
+    if load_holders(state, record, entry).requested_ms is None:
+        raise ContractError("record.not_erased", field)
+
+
+def _consent_check(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
+    """Return whose consents decide whether a member may correct a record or have a copy."""
+    record, payer = RECORDS.get(state, transaction.arguments.record), transaction.body.payer
+    if record is None or acts_for(payer, record.custodian, state):
+        return None
+    return ConsentCheck(patient=record.patient, practitioner=None, member=payer)
+
+
+@rule(AmendRecordOfKinds, checks_consents=_consent_check)
+@rule(AmendRecord, checks_consents=_consent_check)
+def amend(call: Call, state: StateReader) -> Changes:
+    """Register a correction of a record's newest version; both stay.
+
+    The custodian of the first version, or of one of the newest 64, may do this. Another member needs a consent for the
+    action ``correct`` on this record, for treatment. It then becomes the custodian of the correction.
+    """
+    arguments: AmendRecord | AmendRecordOfKinds = call.arguments
+    acting_member(call, state, position=0, count=1)
+    stated = _stated(call)
+    before = known_record(state, arguments.record)
+    versions = load_versions(state, arguments.record)
+    # If two corrections of the same version were possible, one would hide the other.
+    if versions[-1] != arguments.record:
+        raise ContractError("record.amended_before", "record")
+    most = PAGED_VERSIONS_MAX if call.version >= 3 else VERSIONS_MAX
+    if len(versions) >= most:
+        raise ContractError("record.too_many_versions", "record", most=most)
+    _check_not_erased(state, arguments.record, before)
+    asked = about_record(state, _wish(call.payer, "correct", call.time_s), arguments.record, before)
+    if call.version:
+        # Attack: a member that may only correct laboratory results adds something else as a "correction" of one.
+        asked = asked.by(join_kinds((load_known(state, arguments.record, before), known_by(stated.kinds))))
+    if not _is_custodian(state, versions, call.payer) and not _is_permitted(state, before.patient, asked):
+        raise ContractError("record.not_permitted", "record")
+    record = derived_id(call.tx_id)
+    writes = _added(call, state, before.patient, stated, record) | with_version(versions, record)
+    event = RecordAmended(record, arguments.record, before.patient, call.payer, stated.category)
+    return Changes(writes, (event,))
+
+
+@rule(HoldRecord, checks_consents=_consent_check)
+def hold(call: Call, state: StateReader) -> Changes:
+    """Let another member have a copy of a record and its data key, to serve it while the custodian is offline.
+
+    The member needs a consent for the action ``share``, for treatment. From now on, the ledger lists it as a holder,
+    even if the copy never arrives. So an erasure reaches every member that may have a key. A copy that
+    was taken back or destroyed can be given again.
+    """
+    arguments: HoldRecord = call.arguments
+    acting_member(call, state, position=0, count=1)
+    record = known_record(state, arguments.record)
+    holders = _check_not_erased(state, arguments.record, record)
+    kept = (holder for holder in own_holders(state, holders, call.payer) if holder.destroyed_ms is None)
+    before = next(kept, None) or next((holder for holder in holders.holders if holder.member == call.payer), None)
+    is_taken_back = call.payer in taken_back_from(state, arguments.record, holders)
+    if before and before.destroyed_ms is None and not is_taken_back:
+        raise ContractError("record.held_before", "record")
+    others = tuple(holder for holder in holders.holders if holder is not before)
+    if len(others) >= HOLDERS_MAX:
+        raise ContractError("record.too_many_holders", "record", most=HOLDERS_MAX)
+    if not serving_members(state, holders):
+        raise ContractError("record.unservable", "record")
+    if not may_have_copy(state, call.payer, arguments.record, record, call.time_s):
+        raise ContractError("record.not_permitted", "record")
+    # A copy that was not destroyed yet keeps its legal basis.
+    holder = before if before and is_taken_back else Holder(call.payer)
+    writes = HOLDERS.put(HoldersEntry((*others, holder), None, None), arguments.record)
+    if is_taken_back:
+        writes |= settled(state, arguments.record, holder.member)
+    return Changes(writes, (RecordHeld(arguments.record, record.patient, call.payer),))
+
+
+@rule(ReleaseLabels)
+def release_labels(call: Call, state: StateReader) -> Changes:
+    """Note that a patient's hospital, an earlier one, or a custodian gives a member a key of the patient's labels."""
+    arguments: ReleaseLabels = call.arguments
+    acting_member(call, state, position=0, count=1)
+    patient = known_patient(state, arguments.patient)
+    with_key = {patient.member, *CUSTODIANS.get(state, arguments.patient), *former_hospitals(state, arguments.patient)}
+    if with_key.isdisjoint(all_names(call.payer, state)):
+        raise ContractError("access.not_custodian", "patient")
+    if MEMBERS.get(state, arguments.member) is None or is_removed(arguments.member, state):
+        raise ContractError("member.unknown", "member")
+    return Changes({}, (LabelsReleased(arguments.patient, call.payer, arguments.member),))
+
+
+def must_give_back(
+    state: StateReader,
+    member: str,
+    record_id: bytes,
+    record: RecordEntry,
+    time_s: int,
+    *,
+    known: RecordFacts | None = None,
+) -> bool:
+    """Tell whether a member has a copy that the patient has taken back, or no longer permits. Holders ask this.
+
+    Before version 3 a member cannot confirm that it destroyed a copy, so it keeps it. The original always stays.
+    """
+    if version_in_force(state) < 3 or acts_for(member, record.custodian, state):
+        return False
+    holders = load_holders(state, record_id, record)
+    if member in taken_back_from(state, record_id, holders):
+        return True
+    is_copy = holders.requested_ms is None and member in keeping_members(state, record_id, holders)[1:]
+    # A copy that came with a merger stays under the consent for the old hospital.
+    names = {member, *(holder.member for holder in own_holders(state, holders, member) if holder.destroyed_ms is None)}
+    return is_copy and not any(may_have_copy(state, name, record_id, record, time_s, known=known) for name in names)
+
+
+def may_have_copy(
+    state: StateReader,
+    member: str,
+    record_id: bytes,
+    record: RecordEntry,
+    time_s: int,
+    *,
+    known: RecordFacts | None = None,
+) -> bool:
+    """Tell whether a patient permits a member to have a copy.
+
+    The holder that gives the copy decides with everything that is ``known``.
+    """
+    version = version_in_force(state)
+    wish = replace(_wish(member, "share", time_s), successors=successors_of(member, state) if version >= 3 else ())
+    sharing = about_record(state, wish, record_id, record)
+    reading = replace(sharing, action="read")
+    consents = standing_consents(state, record.patient, sharing)
+    decision = decide(consents, sharing)
+    if not (decision if known is None else decide_at_holder(state, consents, sharing, known, decision)).is_permitted:
+        return False
+    # A member that may not read a record may not have a copy either. Version 0 does not check this.
+    readings = reading.at_holder(known) if known else [reading] if version else []
+    return all(decide(consents, each).reason != "excluded" for each in readings)
+
+
+def _wish(member: str, action: str, time_s: int) -> Request:
+    """Return a member's own request for the policy, without a record."""
+    return Request.of_member(member, action=action, purpose="TREAT", time_s=time_s)
+
+
+def _may_add(call: Call, state: StateReader, patient: bytes, stated: _Description) -> bool:
+    wish = _wish(call.payer, "correct", call.time_s)
+    asked = replace(wish, category=stated.category, tags=stated.tags, days=days_of(stated.year))
+    return _is_permitted(state, patient, asked.by(known_by(stated.kinds)) if call.version else asked)
+
+
+def _is_permitted(state: StateReader, patient: bytes, asked: Request) -> bool:
+    return decide(standing_consents(state, patient, asked), asked).is_permitted
+
+
+def _is_custodian(state: StateReader, versions: tuple[bytes, ...], member: str) -> bool:
+    # Attack: a stranger's corrections make every validator read thousands of versions before it refuses them.
+    entries = (RECORDS.get(state, version) for version in (versions[0], *versions[-VERSIONS_MAX:]))
+    custodians = (entry.custodian for entry in entries if entry is not None)
+    return any(acts_for(member, custodian, state) for custodian in custodians)
+
+
+def _check_not_erased(state: StateReader, record: bytes, entry: RecordEntry) -> HoldersEntry:
+    holders = load_holders(state, record, entry)
+    if holders.requested_ms is not None:
+        raise ContractError("record.erased", "record")
+    return holders
+
+
+def _stated(call: Call) -> _Description:
+    """Return the description of a new record in a call.
+
+    Raises:
+        ContractError: a category is unknown, or a year is impossible.
+    """
+    said: RegisterRecord | AmendRecord | RegisterRecordOfKinds | AmendRecordOfKinds = call.arguments
+    if not isinstance(said, RegisterRecord | AmendRecord):
+        return _stated_kinds(said, call)
+    _check_stated({"category": said.category}, {"year": said.year}, call)
+    return _Description(
+        kinds=kinds_of(said.category, said.tags, said.year),
+        tags=said.tags,
+        commitment=said.commitment,
+        pointer=said.pointer,
+    )
+
+
+def _stated_kinds(
+    said: RegisterRecordOfKinds | AmendRecordOfKinds | NewRecord, call: Call, where: str = ""
+) -> _Description:
+    """Return the same for a call that states kinds. ``where`` is the beginning of the argument names."""
+    kinds = said.kinds
+    categories = {f"{where}kinds.categories[{place}]": category for place, category in enumerate(kinds.categories)}
+    years = {f"{where}kinds.first_year": kinds.first_year, f"{where}kinds.last_year": kinds.last_year}
+    _check_stated(categories, years, call)
+    return _Description(kinds=kinds, tags=said.tags, commitment=said.commitment, pointer=said.pointer)
+
+
+def _check_stated(categories: dict[str, str], years: dict[str, int], call: Call) -> None:
+    """Check the stated categories and years."""
+    known = categories_in(call.version)
+    for field, category in categories.items():
+        if category not in known:
+            raise ContractError("category.unknown", field)
+    # The year comes from mean years, so it may be a day off at New Year. Records with a date slightly in the future are
+    # accepted with the next year.
+    earliest, latest = YEAR_MIN, 1971 + call.time_s // YEAR_SECONDS
+    for field, year in years.items():
+        if year and not earliest <= year <= latest:
+            raise ContractError("record.year_implausible", field, earliest=earliest, latest=latest)
+        earliest = max(earliest, year)
+
+
+def _added(call: Call, state: StateReader, did: bytes, stated: _Description, record: bytes) -> Writes:
+    """Return the writes that make the call's member the custodian of a new record of a patient."""
+    patient = PEOPLE.get(state, did)
+    assert isinstance(patient, Patient), "only patients have records"
+    entry = RecordEntry(
+        patient=did,
+        custodian=call.payer,
+        category=stated.category,
+        tags=stated.tags,
+        year=stated.year,
+        commitment=stated.commitment,
+        pointer=stated.pointer,
+        height=call.height,
+        time_ms=call.time_ms,
+        previous=patient.newest_record,
+    )
+    newest = replace(patient, newest_record=record)
+    writes = RECORDS.put(entry, record) | PEOPLE.put(newest, did)
+    if stated.kinds != kinds_of(entry.category, entry.tags, entry.year):
+        writes |= KINDS.put(stated.kinds, record)
+    custodians = CUSTODIANS.get(state, did)
+    if call.payer not in custodians:
+        writes |= CUSTODIANS.put((*custodians, call.payer), did)
+    return writes
+
+
+# --- Corrections that patients ask for --------------------------------------------------------------------------------
+# The custodian refuses, or corrects the record. A correction is an ordinary new version, which also answers the
+# request.
+
+
+class CorrectionEntry(Entry, frozen=True, kw_only=True):
+    """The newest request to correct a record: the delegate, if one asked, the time, the call, and the refusal."""
+
+    delegate: bytes | None
+    time_ms: int
+    transaction: bytes
+    ended_ms: int | None
+    refusal: bytes | None
+
+
+CORRECTIONS = Table(
+    Key("correction").by_id("record"), CorrectionEntry, "The newest request of a patient to correct a record"
+)
+CORRECTION_COUNTS = Table(
+    Key("correction-count").by_id("subject"),
+    int,
+    "How many records a patient, or a custodian by its organisation key, has with a request for correction",
+    default=0,
+)
+CORRECTION_PLACES = Table(
+    Key("correction-place").by_id("subject").by_number("number"),
+    bytes,
+    "The id of such a record, counted from 0",
+)
+
+
+def correction_of(state: StateReader, record: bytes) -> bytes | None:
+    """Return the next version of a record. Return None if it is the newest."""
+    versions = load_versions(state, record)
+    return next(iter(versions[versions.index(record) + 1 :]), None)
+
+
+def is_pending(state: StateReader, record: bytes, entry: CorrectionEntry) -> bool:
+    """Tell whether a request still waits for the custodian's answer."""
+    return entry.refusal is None and correction_of(state, record) is None
+
+
+@rule(RequestCorrection)
+def request_correction(call: Call, state: StateReader) -> Changes:
+    """Ask the custodian to correct the newest version of a record: the patient signs, or a delegate who may read."""
+    arguments: RequestCorrection = call.arguments
+    did, _ = signing_person(call, state)
+    record = known_record(state, arguments.record)
+    if not reads_as_patient(state, record.patient, did, call.time_s):
+        raise ContractError("record.not_yours", "record")
+    if load_holders(state, arguments.record, record).requested_ms is not None:
+        raise ContractError("record.erased", "record")
+    if correction_of(state, arguments.record) is not None:
+        raise ContractError("record.amended_before", "record")
+    if is_removed(record.custodian, state):
+        raise ContractError("record.unservable", "record", custodian=record.custodian)
+    before = CORRECTIONS.get(state, arguments.record)
+    if before is not None and before.refusal is None:
+        raise ContractError("correction.pending", "record")
+    delegate = None if did == record.patient else did
+    entry = CorrectionEntry(
+        delegate=delegate, time_ms=call.time_ms, transaction=call.tx_id, ended_ms=None, refusal=None
+    )
+    writes = CORRECTIONS.put(entry, arguments.record)
+    if before is None:
+        writes |= _with_correction_request(state, arguments.record, record.patient, record.custodian)
+    return Changes(writes, (CorrectionRequested(arguments.record, record.patient, delegate, record.custodian),))
+
+
+def _with_correction_request(state: StateReader, record: bytes, patient: bytes, custodian: str) -> Writes:
+    member = load_member(state, present_name(custodian, state))
+    writes: Writes = {}
+    for subject in (patient, member.organisation_key):
+        number = CORRECTION_COUNTS.get(state, subject)
+        writes |= CORRECTION_PLACES.put(record, subject, number) | CORRECTION_COUNTS.put(number + 1, subject)
+    return writes
+
+
+@rule(RefuseCorrection)
+def refuse_correction(call: Call, state: StateReader) -> Changes:
+    """Refuse a correction that a patient has asked for: the custodian's service key signs."""
+    arguments: RefuseCorrection = call.arguments
+    record = custodians_record(call, state, arguments.record)
+    entry = CORRECTIONS.get(state, arguments.record)
+    if entry is None or not is_pending(state, arguments.record, entry):
+        raise ContractError("correction.not_found", "record")
+    refused = replace(entry, ended_ms=call.time_ms, refusal=call.tx_id)
+    event = CorrectionRefused(arguments.record, record.patient, call.payer)
+    return Changes(CORRECTIONS.put(refused, arguments.record), (event,))
+
+
+# --- Releases ---------------------------------------------------------------------------------------------------------
+# A clinician releases a record to its patient after explaining it.
+
+
+RELEASES = Table(Key("released").by_id("record"), bytes, "The clinician who released a record to its patient")
+
+
+def clinician_of(state: StateReader, member: str, signing_key: bytes, time_s: int) -> bytes | None:
+    """Return the DID of a member's physician, nurse, midwife or paramedic by their current key; None for all others.
+
+    Keys that the hospital keeps do not count, because the hospital itself could sign with them.
+    """
+    did, person = load_speaker(state, signing_key) or (b"", None)
+    is_clinician = (
+        isinstance(person, Practitioner)
+        and person.signing_key == signing_key
+        and acts_for(member, person.member, state)
+        and person.role in EMERGENCY_ROLES
+        and not validity(person, time_s, state)
+        and not KEPT_KEYS.get(state, did)
+    )
+    return did if is_clinician else None
+
+
+@rule(ReleaseRecord)
+def release(call: Call, state: StateReader) -> Changes:
+    """Note that a clinician of the custodian released a record to its patient: the custodian's service key signs."""
+    arguments: ReleaseRecord = call.arguments
+    record = custodians_record(call, state, arguments.record)
+    if RELEASES.get(state, arguments.record) is not None:
+        raise ContractError("release.known", "record")
+    clinician = clinician_of(state, call.payer, arguments.signing_key, call.time_s)
+    if clinician is None:
+        raise ContractError("release.not_permitted", "signing_key")
+    try:
+        verify_signature(arguments.signing_key, release_preimage(call.chain_id, arguments.record), arguments.signature)
+    except SignatureError:
+        raise ContractError("release.not_signed", "signature") from None
+    event = RecordReleased(arguments.record, record.patient, clinician, call.payer)
+    return Changes(RELEASES.put(clinician, arguments.record), (event,))
+
+
+# --- Erasure ----------------------------------------------------------------------------------------------------------
+# The patient asks, and each holder destroys its data key, or names the law that requires it to keep the record. Copies
+# that people made earlier are not erased. The record's trail shows who read it.
+
+
+@rule(RequestErasure)
+def request_erasure(call: Call, state: StateReader) -> Changes:
+    """Ask every holder of a record to destroy its data key. From now on, nobody is served the record."""
+    arguments: RequestErasure = call.arguments
+    did, _ = signing_person(call, state) if call.version >= 5 else signing_patient(call, state)
+    record, holders = _held(state, arguments.record)
+    if record.patient != did:
+        _check_erasing_guardian(call, state, record.patient, did)
+    if holders.requested_ms is not None:
+        raise ContractError("record.erased", "record")
+    asked = replace(holders, requested_ms=call.time_ms, transaction=call.tx_id)
+    writes = HOLDERS.put(asked, arguments.record)
+    members = tuple(holder.member for holder in holders.holders if holder.destroyed_ms is None)
+    for member in members:
+        if not is_owed(state, arguments.record, member):
+            writes |= owed(state, arguments.record, member)
+    return Changes(writes, (ErasureRequested(arguments.record, record.patient, members),))
+
+
+def _check_erasing_guardian(call: Call, state: StateReader, patient: bytes, did: bytes) -> None:
+    """From version 5 on, a guardian who decides about consents may ask for an erasure. Other delegates may not."""
+    if (
+        call.version < 5
+        or not is_guardian(state, patient, did)
+        or not may_act(state, patient, did, "consent", call.time_s)
+    ):
+        raise ContractError("record.not_yours", "record")
+    # Attack: a guardian destroys what the patient hides from them.
+    if exclusions_naming(state, patient, did, call.time_s):
+        raise ContractError("consent.binds_delegate", "record")
+
+
+@rule(TakeBackCopy)
+def take_back(call: Call, state: StateReader) -> Changes:
+    """Ask one member to destroy its copy of a record. From now on, that member serves the record to nobody."""
+    arguments: TakeBackCopy = call.arguments
+    did, _ = signing_person(call, state)
+    record, holders = _held(state, arguments.record)
+    if did != record.patient and not may_act(state, record.patient, did, "consent", call.time_s):
+        raise ContractError("record.not_yours", "record")
+    if holders.requested_ms is not None:
+        raise ContractError("record.erased", "record")
+    member = present_name(arguments.member, state)
+    if member in taken_back_from(state, arguments.record, holders):
+        raise ContractError("record.taken_back_before", "member")
+    keeping = keeping_members(state, arguments.record, holders)
+    if member not in keeping:
+        raise ContractError("record.no_copy", "member")
+    if acts_for(member, record.custodian, state) or len(keeping) == 1:
+        raise ContractError("record.original", "member")
+    event = CopyTakenBack(arguments.record, record.patient, member, None if did == record.patient else did)
+    writes: Writes = {}
+    for holder in own_holders(state, holders, member):
+        if holder.destroyed_ms is None and not is_owed(state, arguments.record, holder.member):
+            writes |= owed(state, arguments.record, holder.member)
+    return Changes(writes, (event,))
+
+
+@rule(DestroyedRecord)
+def destroyed(call: Call, state: StateReader) -> Changes:
+    """State that the signing member no longer has a data key of a record that its patient wants erased.
+
+    From version 3 on, a member may also state this of any copy, for example after the patient has revoked the consent.
+    """
+    arguments: DestroyedRecord = call.arguments
+    acting_member(call, state, position=0, count=1)
+    record, holders = _held(state, arguments.record)
+    own = _answering_for(call, holders, state)
+    due = [member for member in own if is_owed(state, arguments.record, member)]
+    # After a merger, a member may owe one copy, and keep the original or another copy.
+    answering = due if due and holders.requested_ms is None else own
+    if holders.requested_ms is None and (call.version < 3 or record.custodian in answering):
+        raise ContractError("record.not_to_erase", "record")
+    gone = [Holder(member, destroyed_ms=call.time_ms, transaction=call.tx_id) for member in answering]
+    writes = _answered(arguments.record, holders, gone)
+    for member in due:
+        writes |= settled(state, arguments.record, member)
+    return Changes(writes, (RecordDestroyed(arguments.record, record.patient, call.payer),))
+
+
+@rule(RetainRecord)
+def retained(call: Call, state: StateReader) -> Changes:
+    """State the law that requires the signing member to keep a record, and until when.
+
+    This is possible before a request too.
+    """
+    arguments: RetainRecord = call.arguments
+    acting_member(call, state, position=0, count=1)
+    if arguments.basis not in RETENTION_BASES:
+        raise ContractError("retention.basis_unknown", "basis")
+    if arguments.until_s < call.time_s:
+        raise ContractError("retention.period_over", "until_s")
+    record, holders = _held(state, arguments.record)
+    own = _answering_for(call, holders, state)
+    if arguments.basis == "legal-claims" and call.payer not in own:
+        # A claim lets the holder's own people read. A successor gets this right by its own call, never by the merger.
+        others = tuple(holder for holder in holders.holders if holder.member != call.payer)
+        holders, own = replace(holders, holders=(*others, Holder(call.payer))), [*own, call.payer]
+    kept = [Holder(member, arguments.basis, arguments.until_s, None, call.tx_id) for member in own]
+    event = RecordRetained(arguments.record, record.patient, call.payer, arguments.basis, arguments.until_s)
+    return Changes(_answered(arguments.record, holders, kept), (event,))
+
+
+def _held(state: StateReader, record: bytes) -> tuple[RecordEntry, HoldersEntry]:
+    entry = known_record(state, record)
+    return entry, load_holders(state, record, entry)
+
+
+def _answering_for(call: Call, holders: HoldersEntry, state: StateReader) -> list[str]:
+    """Return the names under which the signing member still has a key: its own, and those of its predecessors."""
+    own = own_holders(state, holders, call.payer)
+    if not own:
+        raise ContractError("record.not_holder", "record")
+    names = [holder.member for holder in own if holder.destroyed_ms is None]
+    if not names:
+        raise ContractError("record.destroyed_before", "record")
+    return names
+
+
+def _answered(record: bytes, holders: HoldersEntry, answers: list[Holder]) -> Writes:
+    by_name = {answer.member: answer for answer in answers}
+    after = tuple(by_name.get(holder.member, holder) for holder in holders.holders)
+    return HOLDERS.put(replace(holders, holders=after), record)

@@ -1,0 +1,448 @@
+"""Who signs a call, and for whom they may act. Every rule asks here first."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from caretrace.protocol.access import ReceiveAccess, ReceiveReads
+from caretrace.protocol.declaring import Key, StateReader, Table
+from caretrace.protocol.members import Officers
+from caretrace.protocol.people import RotateKey
+from node.ledger.contracts.entries import (
+    MEMBERS,
+    PEOPLE,
+    Entry,
+    MemberEntry,
+    Patient,
+    Person,
+    Practitioner,
+    asleep_until_ms,
+    load_member,
+    present_name,
+)
+from node.ledger.contracts.rule import Call, ContractError
+
+# --- Members and people -----------------------------------------------------------------------------------------------
+
+
+def acting_member(call: Call, state: StateReader, *, position: int, count: int) -> MemberEntry:
+    """Return the member that makes this call: its payer. The payer's service key must be the signer at ``position``.
+
+    Raises:
+        ContractError: another number of signers than ``count``, another key, or a member that has been removed.
+    """
+    _require_signers(call, count)
+    member = MEMBERS.get(state, call.payer)
+    if member is None or call.signers[position] != member.service_key:
+        raise ContractError("signers.not_service_key", "signers", position=position + 1)
+    return _present(member)
+
+
+def acting_organisation(call: Call, state: StateReader) -> MemberEntry:
+    """Return the member that makes this call: its payer. Only the payer's officers must have signed.
+
+    Raises:
+        ContractError: another number of signers, another key, or a member that has been removed.
+    """
+    member = MEMBERS.get(state, call.payer)
+    if member is None:
+        raise ContractError("signers.not_organisation_key", "signers")
+    _require_officers(call, member, state)
+    return _present(member)
+
+
+def is_removed(member: str, state: StateReader) -> bool:
+    """Tell whether a member has left the network, and nobody does its work. People and records may still name it."""
+    return acting_name(member, state) is None
+
+
+def acting_names(members: Iterable[str], state: StateReader) -> tuple[str, ...]:
+    """Return the current members that do the work of these members, each once, in the same order."""
+    return tuple(dict.fromkeys(filter(None, [acting_name(member, state) for member in members])))
+
+
+def acting_name(member: str, state: StateReader) -> str | None:
+    """Return the current member that does a member's work: itself or its successor; None if there is none."""
+    if load_member(state, member).roles:
+        return member
+    successor = present_name(member, state)
+    return None if successor == member else acting_name(successor, state)
+
+
+def _present(member: MemberEntry) -> MemberEntry:
+    if not member.roles:
+        raise ContractError("member.removed", "payer")
+    return member
+
+
+def _require_signers(call: Call, count: int) -> None:
+    """Refuse a call with more or fewer signatures than it requires."""
+    if len(call.signers) != count:
+        raise ContractError("signers.count", "signers", takes=count, given=len(call.signers))
+
+
+def signing_person(call: Call, state: StateReader, *, count: int = 1) -> tuple[bytes, Patient | Practitioner]:
+    """Return the DID and the person who signed first, of ``count`` signers.
+
+    Raises:
+        ContractError: nobody is registered under the key, it has been replaced, or the call lacks a login.
+    """
+    _require_signers(call, count)
+    did, person = person_behind(call.signers[0], state)
+    check_login(call, state, did)
+    return did, person
+
+
+def person_behind(signer: bytes, state: StateReader) -> tuple[bytes, Patient | Practitioner]:
+    """Return the DID and the person behind a signing key.
+
+    Raises:
+        ContractError: nobody is registered under the key, or it has been replaced.
+    """
+    spoken = load_speaker(state, signer)
+    if spoken is None:
+        raise ContractError("identity.unknown", "signers")
+    require_current_key(spoken[1], signer)
+    return spoken
+
+
+def require_current_key(person: Patient | Practitioner, key: bytes) -> None:
+    """Refuse a key that the person has replaced."""
+    if person.signing_key != key:
+        raise ContractError("identity.key_replaced", "signers")
+
+
+def signing_patient(call: Call, state: StateReader, *, count: int = 1) -> tuple[bytes, Patient]:
+    """Return the DID and the patient who signed first, of ``count`` signers.
+
+    Raises:
+        ContractError: the signer is not a patient.
+    """
+    did, person = signing_person(call, state, count=count)
+    if not isinstance(person, Patient):
+        raise ContractError("identity.not_patient", "signers")
+    return did, person
+
+
+def signing_practitioner(call: Call, state: StateReader) -> tuple[bytes, Practitioner]:
+    """Return the DID and the practitioner who signed.
+
+    Raises:
+        ContractError: the signer is not a practitioner, or the enrolment is not valid now.
+    """
+    did, person = signing_person(call, state)
+    if not isinstance(person, Practitioner):
+        raise ContractError("identity.not_practitioner", "signers")
+    if code := validity(person, call.time_s, state):
+        raise ContractError(code, "signers")
+    return did, person
+
+
+def known_patient(state: StateReader, did: bytes) -> Patient:
+    """Return the patient whom a call names in its argument ``patient``.
+
+    Raises:
+        ContractError: no patient has this DID.
+    """
+    patient = PEOPLE.get(state, did)
+    if not isinstance(patient, Patient):
+        raise ContractError("identity.not_patient", "patient")
+    return patient
+
+
+def validity(person: Practitioner, time_s: int, state: StateReader) -> str:
+    """Return the code of the reason why a practitioner's enrolment is not valid at this block time.
+
+    Empty if it is valid.
+    """
+    if person.revoked_ms is not None:
+        return "identity.revoked"
+    if is_removed(person.member, state):
+        return "member.removed"
+    if time_s > person.valid_until_s:
+        return "identity.expired"
+    return "identity.not_yet_valid" if time_s < person.valid_from_s else ""
+
+
+# --- The person for a key ---------------------------------------------------------------------------------------------
+# A person's current key may differ from the one in their DID. Replaced keys stay in the table. So no key can be used
+# twice, and old signatures still lead to their person.
+
+
+class SpeakerEntry(Entry, frozen=True):
+    """The person of a key that has replaced the key ``previous``."""
+
+    person: bytes
+    previous: bytes
+
+
+SPEAKERS = Table(
+    Key("speaks").by_id("signing_key"),
+    SpeakerEntry,
+    "The person whose signing key this is, or was; a first signing key has no entry",
+)
+
+
+def load_speaker(state: StateReader, signing_key: bytes) -> tuple[bytes, Person] | None:
+    """Return the DID and the person for a current or replaced key. Return None for other keys."""
+    did = signing_key
+    person = PEOPLE.get(state, did)
+    if person is None:
+        entry = SPEAKERS.get(state, signing_key)
+        if entry is None:
+            return None
+        did, person = entry.person, PEOPLE.get(state, entry.person)
+        assert person is not None, "only registered persons replace keys"
+    return did, person
+
+
+def load_signing_keys(state: StateReader, did: bytes) -> list[bytes]:
+    """Return all current and former keys of a DID, the newest first.
+
+    If nobody is registered there, return only the DID.
+    """
+    person = PEOPLE.get(state, did)
+    keys = [person.signing_key if person else did]
+    while keys[-1] != did:
+        entry = SPEAKERS.get(state, keys[-1])
+        assert entry is not None, "every key except the first one names the key that it replaced"
+        keys.append(entry.previous)
+    return keys
+
+
+# --- Keys that a hospital keeps ---------------------------------------------------------------------------------------
+# The first enrolment states whether the hospital keeps the key, and this never changes. So it is certain for every call
+# of the practitioner.
+#
+# Attack: a hospital signs with a key that it keeps, and nobody has logged in. So such a key signs only calls that name
+# a login, which the hospital must be able to show, and its owner neither acts for patients nor recovers their keys.
+
+
+KEPT_KEYS = Table(
+    Key("key-kept").by_id("person"),
+    bool,
+    "That a practitioner's hospital keeps their key, or that a patient has none yet",
+    default=False,
+)
+# A reader confirms only reads that named a login. A new key is kept by the same party as the old one.
+_WITHOUT_LOGIN = (ReceiveAccess, ReceiveReads, RotateKey)
+
+
+def is_unclaimed(state: StateReader, did: bytes) -> bool:
+    """Tell whether a patient was registered without a key, and has none yet. Then nobody can sign as them."""
+    return KEPT_KEYS.get(state, did) and isinstance(PEOPLE.get(state, did), Patient)
+
+
+def check_login(call: Call, state: StateReader, did: bytes) -> None:
+    """Check that a person's call names a login if, and only if, the hospital keeps the signer's key.
+
+    Raises:
+        ContractError: it lacks one, has one that it should not have, or the signer is an unclaimed patient.
+    """
+    login = getattr(call.arguments, "login", None)
+    if not KEPT_KEYS.get(state, did):
+        if login is not None:
+            raise ContractError("login.not_kept", "login")
+    elif is_unclaimed(state, did):
+        raise ContractError("identity.unclaimed", "signers")
+    elif login is None and not isinstance(call.arguments, _WITHOUT_LOGIN):
+        raise ContractError("login.missing", "login" if hasattr(call.arguments, "login") else "signers")
+
+
+# --- Officers ---------------------------------------------------------------------------------------------------------
+# A member begins with one officer: its organisation key. That key stays the member's identity, by which trails are
+# found. From protocol version 3 on, a separate entry says who signs.
+
+
+class OfficersEntry(Entry, frozen=True, kw_only=True):
+    """A member's officers, since when they sign, and whether a vote appointed them.
+
+    ``next`` are officers that the members have appointed for lost keys. They sign from ``next_ms`` on.
+    """
+
+    officers: Officers
+    since_ms: int
+    by_vote: bool
+    next: Officers | None
+    next_ms: int
+
+    def at(self, time_ms: int) -> "OfficersEntry":
+        """Return the entry that applies at a time."""
+        if self.next is None or time_ms < self.next_ms:
+            return self
+        return OfficersEntry(officers=self.next, since_ms=self.next_ms, by_vote=True, next=None, next_ms=0)
+
+    def all_keys(self) -> tuple[bytes, ...]:
+        """Return the keys of the officers, and of the next ones."""
+        return self.officers.keys + (self.next.keys if self.next else ())
+
+
+OFFICERS = Table(Key("officers").by_name("member"), OfficersEntry, "Who signs for a member, if not its first key")
+
+
+def load_officers(member: MemberEntry, state: StateReader) -> OfficersEntry:
+    """Return a member's entry as it is stored. Without one, the organisation key signs alone."""
+    stored = OFFICERS.get(state, member.name)
+    return stored or OfficersEntry(
+        officers=Officers((member.organisation_key,), 1), since_ms=0, by_vote=False, next=None, next_ms=0
+    )
+
+
+def _require_officers(call: Call, member: MemberEntry, state: StateReader) -> None:
+    """Check that exactly as many officers have signed as the member requires.
+
+    Raises:
+        ContractError: another number of signatures, or a signature of somebody else.
+    """
+    officers = load_officers(member, state).at(call.time_ms).officers
+    if len(call.signers) != officers.needed:
+        raise ContractError("signers.count", "signers", takes=officers.needed, given=len(call.signers))
+    # Attack: one officer signs twice. A transaction with equal signers does not decode.
+    if not set(call.signers) <= set(officers.keys):
+        raise ContractError("signers.not_organisation_key", "signers")
+
+
+# --- Delegates --------------------------------------------------------------------------------------------------------
+
+
+class DelegationEntry(Entry, frozen=True, kw_only=True):
+    """What a person may do for a patient, until which second, and when this was ended early."""
+
+    scopes: tuple[str, ...]
+    until_s: int
+    time_ms: int
+    ended_ms: int | None
+
+
+class Acting(NamedTuple):
+    """The patient of a call, and the delegate who signed it; None if the patient signed."""
+
+    did: bytes
+    patient: Patient
+    delegate: bytes | None
+
+
+DELEGATIONS = Table(
+    Key("delegation").by_id("patient").by_id("delegate"), DelegationEntry, "What a delegate may do for a patient"
+)
+DELEGATES = Table(
+    Key("delegates").by_id("patient"),
+    tuple[bytes, ...],
+    "The DIDs of a patient's delegates; some may have expired",
+    default=(),
+)
+GUARDIANS = Table(
+    Key("guardian").by_id("patient").by_id("delegate"),
+    tuple[str, ...],
+    "The two members that attested a delegate whom a court appointed; the patient chose the others",
+    default=(),
+)
+
+
+FORMER_GUARDIANS = Table(
+    Key("former-guardian").by_id("patient").by_id("delegate"),
+    tuple[str, ...],
+    "The members that had attested a guardian whose appointment has ended, from version 5 on",
+    default=(),
+)
+
+
+def may_act(state: StateReader, patient: bytes, delegate: bytes, scope: str, time_s: int) -> bool:
+    """Tell whether a person may do this for a patient at a block time."""
+    entry = DELEGATIONS.get(state, patient, delegate)
+    if entry is None or entry.ended_ms is not None or time_s > entry.until_s or scope not in entry.scopes:
+        return False
+    person = PEOPLE.get(state, delegate)
+    if not isinstance(person, Practitioner):
+        return True
+    # Attack: a physician's key is stolen, and the hospital revokes it. The thief still acts for a patient who trusted
+    # the physician.
+    return not (person.revoked_ms or is_removed(person.member, state) or is_asleep(state, patient, delegate, entry))
+
+
+def is_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
+    """Tell whether hospitals have appointed a person for a patient, and nobody has ended that. It may have expired."""
+    return bool(GUARDIANS.get(state, patient, did))
+
+
+def is_asleep(state: StateReader, patient: bytes, delegate: bytes, entry: DelegationEntry) -> bool:
+    """Tell whether a delegation waits for the patient's yes, because the delegate has changed hospital.
+
+    A guardian's does not, because the patient may be unable to answer.
+    """
+    return entry.time_ms <= asleep_until_ms(state, patient, delegate) and not is_guardian(state, patient, delegate)
+
+
+def reads_as_patient(state: StateReader, patient: bytes, did: bytes, time_s: int) -> bool:
+    """Tell whether a person reads a patient's records without a consent: as the patient, or as a delegate."""
+    return not KEPT_KEYS.get(state, did) if did == patient else may_act(state, patient, did, "read", time_s)
+
+
+def acting_patient(call: Call, state: StateReader, patient: bytes | None, scope: str, *, count: int = 1) -> Acting:
+    """Return the patient for whom this call acts: the signer, or the ``patient`` that a delegate names.
+
+    Raises:
+        ContractError: the signer is not a patient, or may not do this for the named one.
+    """
+    if patient is None:
+        did, signer = signing_patient(call, state, count=count)
+        return Acting(did=did, patient=signer, delegate=None)
+    did, _ = signing_person(call, state, count=count)
+    person = known_patient(state, patient)
+    if did == patient:
+        raise ContractError("delegation.self", "patient")
+    if not may_act(state, patient, did, scope, call.time_s):
+        raise ContractError("delegation.not_given", "signers", scope=scope)
+    return Acting(did=patient, patient=person, delegate=did)
+
+
+# --- Pending key recoveries -------------------------------------------------------------------------------------------
+
+RECOVERY_LIFETIME_MS = 30 * 24 * 3600 * 1000
+
+
+class RecoveryCase(Entry, frozen=True, kw_only=True):
+    """A pending recovery: the new key, the person who named it first, and when a second person confirmed it."""
+
+    signing_key: bytes
+    first: bytes
+    started_ms: int
+    second: bytes | None
+    confirmed_ms: int | None
+
+
+class RecoveryEntry(Entry, frozen=True):
+    """The people whom a patient has chosen, and the pending recoveries, or only the confirmed one."""
+
+    parties: tuple[bytes, ...]
+    cases: tuple[RecoveryCase, ...]
+
+
+RECOVERIES = Table(
+    Key("recovery").by_id("patient"), RecoveryEntry, "Who may together give a patient another key, and what is pending"
+)
+AWAITED_KEYS = Table(
+    Key("awaited").by_id("signing_key"), int, "Until when, in milliseconds, a new key may recover a patient"
+)
+
+
+def is_awaited(state: StateReader, signing_key: bytes, time_ms: int) -> bool:
+    """Tell whether somebody has named this key in a pending recovery."""
+    until_ms = AWAITED_KEYS.get(state, signing_key)
+    return until_ms is not None and time_ms < until_ms
+
+
+def is_recovery_confirmed(state: StateReader, patient: bytes, time_ms: int) -> bool:
+    """Tell whether a recovery of a patient's key is confirmed by two people. Then the old key cannot grant anything."""
+    entry = RECOVERIES.get(state, patient)
+    return entry is not None and confirmed_recovery(pending_recoveries(entry, time_ms)) is not None
+
+
+def pending_recoveries(entry: RecoveryEntry | None, time_ms: int) -> tuple[RecoveryCase, ...]:
+    """Return the recoveries that are pending at a block time."""
+    cases = () if entry is None else entry.cases
+    return tuple(case for case in cases if time_ms < case.started_ms + RECOVERY_LIFETIME_MS)
+
+
+def confirmed_recovery(cases: tuple[RecoveryCase, ...]) -> RecoveryCase | None:
+    """Return the case that enough people have confirmed, if there is one."""
+    return next((case for case in cases if case.confirmed_ms is not None), None)

@@ -1,0 +1,889 @@
+"""The rules about research: studies, patients' research rules, and who takes part in a study."""
+
+from collections.abc import Iterator
+from typing import Literal
+
+from msgspec.structs import replace
+
+from caretrace.protocol.declaring import Key, StateReader, Table, Writes
+from caretrace.protocol.members import Appoint
+from caretrace.protocol.signatures import SignatureError, verify_signature
+from caretrace.protocol.study import (
+    PLAIN_PLAN,
+    PORTION,
+    STUDIES_OPEN_MAX,
+    WITHDRAWALS_MAX,
+    AppointmentChanged,
+    ApproveStudy,
+    CountParticipants,
+    EnrolPortion,
+    Participant,
+    Plan,
+    RegisterStudy,
+    RegisterWithPlan,
+    ResearchRule,
+    ResearchRuleEnded,
+    ResearchRuleSealed,
+    ResearchRuleSet,
+    ResultsReturned,
+    ResultsSealed,
+    ReturnResults,
+    ReturnSealedResults,
+    SealedChoice,
+    SetResearchRule,
+    SetSealedRule,
+    StopStudy,
+    StudyApproved,
+    StudyCounted,
+    StudyEnrolled,
+    StudyRegistered,
+    StudyStopped,
+    StudyTerms,
+    StudyWithdrawn,
+    Ticket,
+    WithdrawalSealed,
+    WithdrawFromStudy,
+    WithdrawSealed,
+    approval_digest,
+    find_fault,
+    lock_digest,
+    permits,
+    predates,
+    ticket_preimage,
+)
+from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.consent import check_categories
+from node.ledger.contracts.entries import (
+    MEMBER_NAMES,
+    MEMBERS,
+    PEOPLE,
+    STUDIES,
+    Entry,
+    Practitioner,
+    StudyEntry,
+    acts_for,
+    all_names,
+    present_name,
+)
+from node.ledger.contracts.rule import Call, Changes, ContractError, Overlay, first_made, missing, rule
+from node.ledger.contracts.signers import (
+    acting_member,
+    is_recovery_confirmed,
+    signing_patient,
+    signing_practitioner,
+)
+
+# --- Entries ----------------------------------------------------------------------------------------------------------
+
+
+class ParticipantEntry(Entry, frozen=True, kw_only=True):
+    """A patient's part in one version of a study (0: none yet), with the reason and its end."""
+
+    version: int
+    permission: str
+    modifiers: tuple[str, ...]
+    height: int
+    time_ms: int
+    ending: Literal["rule", "withdrawn"] | None
+    ended_ms: int | None
+
+
+class RuleEntry(Entry, frozen=True, kw_only=True):
+    """A patient's research rule, and the patient's place in the list of all who ever had one."""
+
+    rule: ResearchRule
+    place: int
+    height: int
+    time_ms: int
+    ended_ms: int | None
+
+
+class OpenStudy(Entry, frozen=True):
+    """A line in the list of approved studies: the study and its last second."""
+
+    study: bytes
+    end_s: int
+
+
+class Enrolment(Entry, frozen=True):
+    """A study whose enrolment continues: the next page, and the page before which it ends."""
+
+    study: bytes
+    page: int
+    pages: int
+
+
+class Enrolling(Entry, frozen=True, kw_only=True):
+    """All pending enrolments, and the number of portions that the block of ``height`` has carried out."""
+
+    height: int
+    portions: int
+    work: tuple[Enrolment, ...]
+
+
+class ResultsEntry(Entry, frozen=True, kw_only=True):
+    """The last result that was returned to a participant: its digest, and its location, sealed to the patient."""
+
+    digest: bytes
+    pointer: bytes
+    height: int
+    time_ms: int
+
+
+class SealedRuleEntry(Entry, frozen=True, kw_only=True):
+    """When a patient set and ended their sealed rule, and the number of their sealed withdrawals.
+
+    ``revision`` rises with each of these changes, which makes all earlier tickets and admissions invalid.
+    """
+
+    revision: int
+    withdrawals: int
+    height: int
+    time_ms: int
+    ended_ms: int | None
+
+
+class ChoiceEntry(Entry, frozen=True):
+    """A sealed rule or withdrawal."""
+
+    choice: SealedChoice
+    time_ms: int
+
+
+class SealedRules(Entry, frozen=True):
+    """How many patients of a member ever had a sealed rule, and the height at which the last one was set."""
+
+    count: int
+    height: int
+
+
+class Admission(Entry, frozen=True, kw_only=True):
+    """A ticket that the ledger has accepted: for which version of the study, and which revision of the choices."""
+
+    version: int
+    revision: int
+    time_ms: int
+
+
+class Count(Entry, frozen=True, kw_only=True):
+    """How many patients of a member had joined a version of a study by sealed rules at ``height``."""
+
+    member: str
+    version: int
+    height: int
+    count: int
+
+
+class Pull(Entry, frozen=True):
+    """The newest pull of a study's participants."""
+
+    version: int
+    time_ms: int
+
+
+class SealedResults(Entry, frozen=True):
+    """A result for participants whom the ledger does not name: its digest, and its location, sealed to each."""
+
+    digest: bytes
+    pointers: tuple[bytes, ...]
+    time_ms: int
+
+
+ETHICS_BOARDS = Table(
+    Key("ethics-boards"), tuple[bytes, ...], "The DIDs of all ethics boards that the members appointed", default=()
+)
+NEWEST_STUDY = Table(Key("studies"), bytes, "The id of the study that was registered last")
+OPEN_STUDIES = Table(
+    Key("open-studies"),
+    tuple[OpenStudy, ...],
+    "The approved studies, in the order of their approval; some may be over",
+    default=(),
+)
+ENROLLING = Table(
+    Key("enrolling"),
+    Enrolling,
+    "The enrolments that are not finished",
+    default=Enrolling(height=0, portions=0, work=()),
+)
+PARTICIPANTS = Table(
+    Key("participant").by_id("study").by_id("patient"), ParticipantEntry, "How a patient takes part in a study"
+)
+COHORTS = Table(
+    Key("cohort").by_id("study").by_number("version").by_number("page"),
+    tuple[bytes, ...],
+    "One page of the DIDs of all who take part, or took part, in a version of a study",
+    default=(),
+)
+RESULTS = Table(
+    Key("results").by_id("study").by_id("patient"), ResultsEntry, "What a study returned to a participant last"
+)
+RESEARCH_RULES = Table(
+    Key("research-rule").by_id("patient"), RuleEntry, "A patient's research rule, also after it ended"
+)
+RESEARCH_RULE_COUNT = Table(Key("research-rules"), int, "How many patients have, or had, a research rule", default=0)
+RESEARCH_RULE_PAGES = Table(
+    Key("research-page").by_number("page"),
+    tuple[bytes, ...],
+    "One page of the DIDs of all patients who have, or had, a research rule",
+    default=(),
+)
+SEALED_RULES = Table(
+    Key("sealed-rule").by_id("patient"), SealedRuleEntry, "That a patient has, or had, a sealed research rule"
+)
+CHOICES = Table(
+    Key("sealed-choice").by_id("patient").by_number("number"),
+    ChoiceEntry,
+    "A patient's sealed research rule (number 0), or one of their sealed withdrawals",
+)
+SEALED_RULE_COUNTS = Table(
+    Key("sealed-rules").by_name("member"),
+    SealedRules,
+    "How many patients of a member have, or had, a sealed research rule",
+    default=SealedRules(0, 0),
+)
+SEALED_RULE_PAGES = Table(
+    Key("sealed-page").by_number("page").by_name("member"),
+    tuple[bytes, ...],
+    "One page of the DIDs of a member's patients who have, or had, a sealed research rule",
+    default=(),
+)
+ADMISSIONS = Table(
+    Key("admission").by_id("study").by_id("patient"), Admission, "That a study got a permit with a patient's ticket"
+)
+COUNTS = Table(
+    Key("study-counts").by_id("study"),
+    tuple[Count, ...],
+    "Each member's newest count of a study's participants with sealed rules",
+    default=(),
+)
+PLANS = Table(Key("study-plan").by_id("study").by_number("version"), Plan, "What custodians give a version of a study")
+PULLS = Table(Key("study-pull").by_id("study"), Pull, "A study's newest pull, from protocol version 3 on")
+SEALED_RESULT_COUNTS = Table(
+    Key("sealed-results").by_id("study"), int, "How many entries a study has under `sealed-result/`", default=0
+)
+SEALED_RESULTS = Table(
+    Key("sealed-result").by_id("study").by_number("number"),
+    SealedResults,
+    "What a study returned to up to eight participants whom the ledger does not name",
+)
+
+
+# --- Studies ----------------------------------------------------------------------------------------------------------
+# A researcher registers a study, an ethics board approves it, and the ledger enrols the participants.
+
+
+# Together 512 patients in a block, even if several members submit portions.
+PORTIONS_PER_BLOCK_MAX = 8
+
+
+@rule(RegisterWithPlan, makes=first_made)
+@rule(RegisterStudy, makes=first_made)
+def register(call: Call, state: StateReader) -> Changes:
+    """Register a study, or a new version of one's own protocol.
+
+    A new version starts without participants and approval.
+    """
+    arguments: RegisterStudy = call.arguments
+    did, person = signing_practitioner(call, state)
+    if person.role != "researcher":
+        raise ContractError("study.not_researcher", "signers")
+    _check_study_terms(arguments.terms, call)
+    newest, study = NEWEST_STUDY.get(state), derived_id(call.tx_id)
+    entry = StudyEntry(
+        researcher=did,
+        member=person.member,
+        version=1,
+        terms=arguments.terms,
+        height=call.height,
+        time_ms=call.time_ms,
+        board=None,
+        approved_ms=None,
+        stopped_ms=None,
+        participants=0,
+        lines=0,
+        previous=newest,
+    )
+    writes = NEWEST_STUDY.put(study)
+    if arguments.study is not None:
+        study, before = arguments.study, known_study(arguments.study, state)
+        check_own(before, did)
+        _check_not_stopped(before)
+        entry = replace(entry, version=before.version + 1, previous=before.previous)
+        writes = _closed(state, study)
+    writes |= STUDIES.put(entry, study)
+    if isinstance(arguments, RegisterWithPlan):
+        writes |= PLANS.put(arguments.plan, study, entry.version)
+    event = StudyRegistered(study, did, person.member, entry.version, entry.terms.protocol)
+    return Changes(writes, (event,))
+
+
+def plan_of(state: StateReader, study_id: bytes, study: StudyEntry) -> Plan:
+    """Return the plan of a study's newest version."""
+    return PLANS.get(state, study_id, study.version) or PLAIN_PLAN
+
+
+def _check_study_terms(terms: StudyTerms, call: Call) -> None:
+    _check_terms(terms, "terms.")
+    if not terms.categories:
+        raise ContractError("study.categories_empty", "terms.categories")
+    check_categories(terms.categories, "terms.", call.version)
+    if terms.start_s > terms.end_s:
+        raise ContractError("study.period_reversed", "terms.end_s")
+    if terms.end_s < call.time_s:
+        raise ContractError("study.period_over", "terms.end_s")
+
+
+@rule(ApproveStudy)
+def approve(call: Call, state: StateReader) -> Changes:
+    """Approve the version of a study that an ethics board has read. From now on, the ledger enrols participants."""
+    arguments: ApproveStudy = call.arguments
+    did, person = signing_practitioner(call, state)
+    study = known_study(arguments.study, state)
+    if did not in ETHICS_BOARDS.get(state):
+        raise ContractError("study.not_board", "signers")
+    if did == study.researcher:
+        raise ContractError("study.own", "signers")
+    _check_not_stopped(study)
+    stated = (arguments.version, arguments.protocol)
+    if stated != (study.version, approval_digest(study.terms.protocol, plan_of(state, arguments.study, study))):
+        if stated == (study.version, study.terms.protocol):
+            raise ContractError("study.plan_not_signed", "protocol")
+        raise ContractError("study.other_version", "version", version=study.version)
+    if study.approved_ms is not None:
+        raise ContractError("study.already_approved", "version")
+    if study.terms.end_s < call.time_s:
+        raise ContractError("study.period_over", "study")
+    standing = tuple(line for line in OPEN_STUDIES.get(state) if line.end_s >= call.time_s)
+    if len(standing) >= STUDIES_OPEN_MAX:
+        raise ContractError("study.too_many", "study", most=STUDIES_OPEN_MAX)
+    writes = STUDIES.put(replace(study, board=did, approved_ms=call.time_ms), arguments.study) | OPEN_STUDIES.put(
+        (*standing, OpenStudy(arguments.study, study.terms.end_s))
+    )
+    pages = -(-RESEARCH_RULE_COUNT.get(state) // PORTION)
+    if pages:
+        before = ENROLLING.get(state)
+        work = (*before.work, Enrolment(arguments.study, 0, pages))
+        writes |= ENROLLING.put(replace(before, work=work))
+    event = StudyApproved(arguments.study, did, person.member, study.version, study.terms.protocol)
+    return Changes(writes, (event,))
+
+
+@rule(StopStudy, lacks=missing(STUDIES, lambda call: call.study))
+def stop(call: Call, state: StateReader) -> Changes:
+    """Stop a study permanently. An ethics board or the study's researcher signs. Its permits end too."""
+    arguments: StopStudy = call.arguments
+    did, person = signing_practitioner(call, state)
+    study = known_study(arguments.study, state)
+    if did != study.researcher and did not in ETHICS_BOARDS.get(state):
+        raise ContractError("study.not_board", "signers")
+    _check_not_stopped(study)
+    writes = _closed(state, arguments.study)
+    writes |= STUDIES.put(replace(study, stopped_ms=call.time_ms), arguments.study)
+    return Changes(writes, (StudyStopped(arguments.study, did, person.member),))
+
+
+def _closed(state: StateReader, study: bytes) -> Writes:
+    """Remove a study from the lists of open studies and of pending enrolments."""
+    standing, enrolling = OPEN_STUDIES.get(state), ENROLLING.get(state)
+    others = tuple(line for line in standing if line.study != study)
+    work = tuple(line for line in enrolling.work if line.study != study)
+    writes: Writes = {}
+    if others != standing:
+        writes |= OPEN_STUDIES.put(others)
+    if work != enrolling.work:
+        writes |= ENROLLING.put(replace(enrolling, work=work))
+    return writes
+
+
+@rule(EnrolPortion)
+def enrol(call: Call, state: StateReader) -> Changes:
+    """Carry out the next portion of an enrolment. Any member can submit it, because the rule decides who matches."""
+    arguments: EnrolPortion = call.arguments
+    member = acting_member(call, state, position=0, count=1)
+    enrolling = ENROLLING.get(state)
+    line = next((line for line in enrolling.work if line.study == arguments.study), None)
+    if line is None:
+        raise ContractError("study.portion_not_due", "page")
+    if line.page != arguments.page:
+        raise ContractError("study.portion_not_due", "page", due=line.page)
+    portions = enrolling.portions if enrolling.height == call.height else 0
+    if portions >= PORTIONS_PER_BLOCK_MAX:
+        raise ContractError("study.block_full", "page", most=PORTIONS_PER_BLOCK_MAX)
+    study = known_study(arguments.study, state)
+    after = replace(line, page=line.page + 1)
+    # Patients who set their first rule after the approval were matched at that time.
+    is_done = after.page == after.pages or not is_open(study, call.time_s)
+    work = tuple(after if each is line else each for each in enrolling.work if each is not line or not is_done)
+    draft = Overlay(state)
+    draft.apply(ENROLLING.put(Enrolling(height=call.height, portions=portions + 1, work=work)))
+    participants = _match_page(draft, study, call) if is_open(study, call.time_s) else ()
+    event = StudyEnrolled(arguments.study, member.name, study.version, arguments.page, participants)
+    return Changes(draft.writes(), (event,))
+
+
+def _match_page(draft: Overlay, study: StudyEntry, call: Call) -> tuple[Participant, ...]:
+    arguments: EnrolPortion = call.arguments
+    found = []
+    for patient in RESEARCH_RULE_PAGES.get(draft, arguments.page):
+        entry = RESEARCH_RULES.get(draft, patient)
+        assert entry is not None, "the index names only patients with a rule"
+        if _matches(entry, arguments.study, study) and _may_join(draft, arguments.study, study, patient):
+            study = _join(draft, arguments.study, study, patient, entry.rule, call)
+            found.append(Participant(patient, entry.rule.permission, entry.rule.modifiers))
+    return tuple(found)
+
+
+@rule(WithdrawFromStudy, lacks=missing(STUDIES, lambda call: call.study))
+def withdraw(call: Call, state: StateReader) -> Changes:
+    """Withdraw from all versions of a study, whatever the research rule says."""
+    arguments: WithdrawFromStudy = call.arguments
+    patient, _ = signing_patient(call, state)
+    study = known_study(arguments.study, state)
+    before = PARTICIPANTS.get(state, arguments.study, patient)
+    if before is not None and before.ending == "withdrawn":
+        raise ContractError("study.already_withdrawn", "study")
+    draft = Overlay(state)
+    _leave(draft, arguments.study, study, patient, call, withdraws=True)
+    return Changes(draft.writes(), (StudyWithdrawn(arguments.study, patient),))
+
+
+@rule(CountParticipants)
+def count(call: Call, state: StateReader) -> Changes:
+    """Store a member's count of its patients who have joined a study by sealed rules. No permission depends on it."""
+    arguments: CountParticipants = call.arguments
+    member = acting_member(call, state, position=0, count=1).name
+    study = known_study(arguments.study, state)
+    if not is_open(study, call.time_s):
+        raise ContractError("study.not_open", "study")
+    if arguments.version != study.version:
+        raise ContractError("study.other_version", "version", version=study.version)
+    counts = {each.member: each for each in COUNTS.get(state, arguments.study) if each.version == study.version}
+    if not (counts[member].height if member in counts else 0) < arguments.height < call.height:
+        raise ContractError("study.count_impossible", "height")
+    if arguments.count > _sealed_rule_count(state, member):
+        raise ContractError("study.count_impossible", "count")
+    counts[member] = Count(member=member, version=study.version, height=arguments.height, count=arguments.count)
+    event = StudyCounted(arguments.study, member, study.version)
+    return Changes(COUNTS.put(tuple(counts.values()), arguments.study), (event,))
+
+
+@rule(ReturnResults)
+def return_results(call: Call, state: StateReader) -> Changes:
+    """Return a result to a current or former participant, also after the end of the study."""
+    arguments: ReturnResults = call.arguments
+    did, person = signing_practitioner(call, state)
+    check_own(known_study(arguments.study, state), did)
+    if not is_named(state, arguments.study, arguments.patient):
+        raise ContractError("study.not_participant", "patient")
+    entry = ResultsEntry(digest=arguments.digest, pointer=arguments.pointer, height=call.height, time_ms=call.time_ms)
+    event = ResultsReturned(arguments.study, arguments.patient, did, person.member, arguments.digest)
+    return Changes(RESULTS.put(entry, arguments.study, arguments.patient), (event,))
+
+
+@rule(ReturnSealedResults)
+def return_sealed_results(call: Call, state: StateReader) -> Changes:
+    """Return a result to participants without naming them. Each finds their pointer by trying to open all."""
+    arguments: ReturnSealedResults = call.arguments
+    did, person = signing_practitioner(call, state)
+    check_own(known_study(arguments.study, state), did)
+    number = SEALED_RESULT_COUNTS.get(state, arguments.study)
+    entry = SealedResults(arguments.digest, arguments.pointers, call.time_ms)
+    writes = SEALED_RESULTS.put(entry, arguments.study, number) | SEALED_RESULT_COUNTS.put(number + 1, arguments.study)
+    return Changes(writes, (ResultsSealed(arguments.study, did, person.member, arguments.digest),))
+
+
+def known_study(study: bytes, state: StateReader) -> StudyEntry:
+    """Return a study, or refuse the call."""
+    entry = STUDIES.get(state, study)
+    if entry is None:
+        raise ContractError("study.not_found", "study")
+    return entry
+
+
+def check_own(study: StudyEntry, did: bytes) -> None:
+    """Refuse the call unless this is the study's researcher."""
+    if study.researcher != did:
+        raise ContractError("study.not_yours", "signers")
+
+
+def _check_not_stopped(study: StudyEntry) -> None:
+    if study.stopped_ms is not None:
+        raise ContractError("study.stopped", "study")
+
+
+# --- Research rules ---------------------------------------------------------------------------------------------------
+# A patient has at most one rule. With a public one, the same call also joins and leaves studies. The ledger cannot read
+# a sealed one, so tickets decide about its studies.
+
+
+@rule(SetResearchRule)
+def set_rule(call: Call, state: StateReader) -> Changes:
+    """Permit some kind of studies to use the signing patient's records. This replaces the previous rule; None ends it.
+
+    The patient joins matching open studies at once, leaves those that no longer match, and will join later ones.
+    """
+    arguments: SetResearchRule = call.arguments
+    patient, _ = signing_patient(call, state)
+    rule = arguments.rule
+    if rule is None:
+        return _end_rule(patient, call, state)
+    if is_recovery_confirmed(state, patient, call.time_ms):
+        raise ContractError("recovery.under_way")
+    _check_rule(rule, call, state)
+    # The ledger would enrol the patient in a study that a sealed withdrawal names.
+    if (sealed := SEALED_RULES.get(state, patient)) and sealed.withdrawals:
+        raise ContractError("research.sealed", "rule")
+    draft = Overlay(state)
+    _end_sealed(draft, patient, call)
+    before = RESEARCH_RULES.get(state, patient)
+    place = _take_place(draft, patient) if before is None else before.place
+    entry = RuleEntry(rule=rule, place=place, height=call.height, time_ms=call.time_ms, ended_ms=None)
+    draft.apply(RESEARCH_RULES.put(entry, patient))
+    joined, left = _follow_rule(draft, patient, entry, call)
+    return Changes(draft.writes(), (ResearchRuleSet(patient, rule.permission, rule.modifiers, joined, left),))
+
+
+@rule(SetSealedRule)
+def set_sealed_rule(call: Call, state: StateReader) -> Changes:
+    """Replace the signing patient's rule, public or sealed, by a sealed one. Withdrawals stay in force."""
+    arguments: SetSealedRule = call.arguments
+    patient, person = signing_patient(call, state)
+    if is_recovery_confirmed(state, patient, call.time_ms):
+        raise ContractError("recovery.under_way")
+    draft = Overlay(state)
+    left = _end_public(draft, patient, call)
+    before = SEALED_RULES.get(state, patient)
+    if before is None:
+        draft.apply(listed_at(state, patient, person.member, call.height))
+    else:
+        count = SEALED_RULE_COUNTS.get(state, person.member).count
+        draft.apply(SEALED_RULE_COUNTS.put(SealedRules(count, call.height), person.member))
+    revision, withdrawals = (0, 0) if before is None else (before.revision + 1, before.withdrawals)
+    draft.apply(
+        SEALED_RULES.put(
+            SealedRuleEntry(
+                revision=revision, withdrawals=withdrawals, height=call.height, time_ms=call.time_ms, ended_ms=None
+            ),
+            patient,
+        )
+    )
+    draft.apply(CHOICES.put(ChoiceEntry(arguments.choice, call.time_ms), patient, 0))
+    return Changes(draft.writes(), (ResearchRuleSealed(patient, left),))
+
+
+def listed_at(state: StateReader, patient: bytes, member: str, height: int) -> Writes:
+    """Return the writes that add a patient to a member's list of those with a sealed rule."""
+    count = SEALED_RULE_COUNTS.get(state, member).count
+    page = (count // PORTION, member)
+    writes = SEALED_RULE_PAGES.put((*SEALED_RULE_PAGES.get(state, *page), patient), *page)
+    return writes | SEALED_RULE_COUNTS.put(SealedRules(count + 1, height), member)
+
+
+@rule(WithdrawSealed)
+def withdraw_sealed(call: Call, state: StateReader) -> Changes:
+    """Withdraw from a study without naming it. All of the patient's studies need a new ticket."""
+    arguments: WithdrawSealed = call.arguments
+    patient, _ = signing_patient(call, state)
+    before = SEALED_RULES.get(state, patient)
+    if before is None:
+        raise ContractError("research.no_rule", "signers")
+    if before.withdrawals >= WITHDRAWALS_MAX:
+        raise ContractError("research.too_many_withdrawals", "choice", most=WITHDRAWALS_MAX)
+    draft = Overlay(state)
+    # An older program may have set a public rule while this call was pending. That rule would ignore the withdrawal.
+    left = _end_public(draft, patient, call)
+    entry = replace(before, revision=before.revision + 1, withdrawals=before.withdrawals + 1)
+    draft.apply(SEALED_RULES.put(entry, patient))
+    draft.apply(CHOICES.put(ChoiceEntry(arguments.choice, call.time_ms), patient, entry.withdrawals))
+    return Changes(draft.writes(), (WithdrawalSealed(patient, left),))
+
+
+def _check_rule(rule: ResearchRule, call: Call, state: StateReader) -> None:
+    _check_terms(rule, "rule.")
+    check_categories(rule.categories, "rule.", call.version)
+    for position, name in enumerate(rule.members):
+        if MEMBERS.get(state, name) is None:
+            raise ContractError("member.unknown", f"rule.members[{position}]")
+    for position, study in enumerate(rule.studies):
+        if STUDIES.get(state, study) is None:
+            raise ContractError("study.not_found", f"rule.studies[{position}]")
+    if rule.until_s is not None and rule.until_s < call.time_s:
+        raise ContractError("study.period_over", "rule.until_s")
+
+
+def _end_rule(patient: bytes, call: Call, state: StateReader) -> Changes:
+    draft = Overlay(state)
+    left = _end_public(draft, patient, call)
+    _end_sealed(draft, patient, call)
+    if not draft.writes():
+        raise ContractError("research.no_rule", "signers")
+    return Changes(draft.writes(), (ResearchRuleEnded(patient, left),))
+
+
+def _end_public(draft: Overlay, patient: bytes, call: Call) -> tuple[bytes, ...]:
+    """End a patient's public rule, if one is in force. Return the studies that the patient leaves."""
+    before = RESEARCH_RULES.get(draft, patient)
+    if before is None or before.ended_ms is not None:
+        return ()
+    entry = replace(before, ended_ms=call.time_ms)
+    draft.apply(RESEARCH_RULES.put(entry, patient))
+    return _follow_rule(draft, patient, entry, call)[1]
+
+
+def _end_sealed(draft: Overlay, patient: bytes, call: Call) -> None:
+    before = SEALED_RULES.get(draft, patient)
+    if before is not None and before.ended_ms is None:
+        draft.apply(SEALED_RULES.put(replace(before, revision=before.revision + 1, ended_ms=call.time_ms), patient))
+
+
+def _take_place(draft: Overlay, patient: bytes) -> int:
+    """Add a patient to the list of those with a rule. Patients who end a rule and set one again keep their place."""
+    place = RESEARCH_RULE_COUNT.get(draft)
+    page = place // PORTION
+    draft.apply(RESEARCH_RULE_PAGES.put((*RESEARCH_RULE_PAGES.get(draft, page), patient), page))
+    draft.apply(RESEARCH_RULE_COUNT.put(place + 1))
+    return place
+
+
+def _follow_rule(
+    draft: Overlay, patient: bytes, entry: RuleEntry, call: Call
+) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+    """Join and leave open studies according to the new rule. The number of open studies limits the work."""
+    joined, left = [], []
+    for line in OPEN_STUDIES.get(draft):
+        study = STUDIES.get(draft, line.study)
+        assert study is not None, "every entry of the index exists"
+        if not is_open(study, call.time_s):
+            continue
+        is_in = takes_part(draft, line.study, study, patient)
+        if not _matches(entry, line.study, study):
+            if is_in:
+                _leave(draft, line.study, study, patient, call, withdraws=False)
+                left.append(line.study)
+        elif not is_in and _may_join(draft, line.study, study, patient):
+            _join(draft, line.study, study, patient, entry.rule, call)
+            joined.append(line.study)
+    return tuple(joined), tuple(left)
+
+
+def _check_terms(terms: ResearchRule | StudyTerms, where: str) -> None:
+    """Check that DUO terms are in the right fields, and that CareTrace can enforce them.
+
+    Raises:
+        ContractError: names the term and its position.
+    """
+    if fault := find_fault(terms, where):
+        raise ContractError(fault.code, fault.field, events=(), **fault.facts)
+
+
+# --- Who takes part ---------------------------------------------------------------------------------------------------
+# Only the patient's research rule matters. Approval, enrolment, changed rules and views all use these functions, so
+# they always agree.
+
+
+def is_open(study: StudyEntry, time_s: int) -> bool:
+    """Tell whether the newest version of a study is approved, and neither stopped nor over.
+
+    It may not have started yet.
+    """
+    return study.approved_ms is not None and study.stopped_ms is None and time_s <= study.terms.end_s
+
+
+def _matches(entry: RuleEntry, study_id: bytes, study: StudyEntry) -> bool:
+    """Tell whether a patient's public rule permits a study."""
+    return entry.ended_ms is None and not predates(entry.height, study) and permits(entry.rule, study_id, study)
+
+
+def rule_permits(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+    """Tell whether a patient has a public rule that permits a study, whether or not that is open."""
+    entry = RESEARCH_RULES.get(state, patient)
+    return entry is not None and _matches(entry, study_id, study)
+
+
+def takes_part(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+    """Tell whether a patient takes part in the newest version of a study by a public rule."""
+    entry = PARTICIPANTS.get(state, study_id, patient)
+    return entry is not None and entry.version == study.version and entry.ending is None
+
+
+def withdrawn_ms(state: StateReader, study_id: bytes, patient: bytes) -> int:
+    """Return when a patient withdrew from a study, in milliseconds since 1970; -1 if they did not."""
+    entry = PARTICIPANTS.get(state, study_id, patient)
+    if entry is None or entry.ending != "withdrawn" or entry.ended_ms is None:
+        return -1
+    return entry.ended_ms
+
+
+def _may_join(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+    """Tell whether a patient can join a study: they are not in it, and have not withdrawn from any of its versions."""
+    entry = PARTICIPANTS.get(state, study_id, patient)
+    if entry is None:
+        return True
+    return entry.ending != "withdrawn" and (entry.version != study.version or entry.ending is not None)
+
+
+def _join(
+    draft: Overlay, study_id: bytes, study: StudyEntry, patient: bytes, rule: ResearchRule, call: Call
+) -> StudyEntry:
+    """Add a patient to a study with the reason. Return the changed entry of the study."""
+    before = PARTICIPANTS.get(draft, study_id, patient)
+    entry = ParticipantEntry(
+        version=study.version,
+        permission=rule.permission,
+        modifiers=rule.modifiers,
+        height=call.height,
+        time_ms=call.time_ms,
+        ending=None,
+        ended_ms=None,
+    )
+    draft.apply(PARTICIPANTS.put(entry, study_id, patient))
+    lines = study.lines
+    # Patients who left and return to the same version are already in its cohort.
+    if before is None or before.version != study.version:
+        page = lines // PORTION
+        cohort = (*COHORTS.get(draft, study_id, study.version, page), patient)
+        draft.apply(COHORTS.put(cohort, study_id, study.version, page))
+        lines += 1
+    after = replace(study, participants=study.participants + 1, lines=lines)
+    draft.apply(STUDIES.put(after, study_id))
+    return after
+
+
+def _leave(draft: Overlay, study_id: bytes, study: StudyEntry, patient: bytes, call: Call, *, withdraws: bool) -> None:
+    """Remove a patient from a study.
+
+    With ``withdraws``, also from later versions, even if the patient never took part.
+    """
+    before = PARTICIPANTS.get(draft, study_id, patient)
+    if takes_part(draft, study_id, study, patient):
+        draft.apply(STUDIES.put(replace(study, participants=study.participants - 1), study_id))
+    entry = before or ParticipantEntry(
+        version=0, permission="", modifiers=(), height=call.height, time_ms=call.time_ms, ending=None, ended_ms=None
+    )
+    ended = replace(entry, ending="withdrawn" if withdraws else "rule", ended_ms=call.time_ms)
+    draft.apply(PARTICIPANTS.put(ended, study_id, patient))
+
+
+# --- Tickets for sealed rules -----------------------------------------------------------------------------------------
+# The researcher shows a ticket at the first read. The ledger then admits the patient to the study, until the patient's
+# choices or the study's version change. Before that, the ledger does not know that the patient takes part
+# (docs/adr/0060).
+
+
+def rule_for(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> SealedRuleEntry | None:
+    """Return a patient's sealed rule, unless the ledger can see that it does not permit the study."""
+    entry = SEALED_RULES.get(state, patient)
+    if entry is None or entry.ended_ms is not None or predates(entry.height, study):
+        return None
+    return entry if withdrawn_ms(state, study_id, patient) < 0 else None
+
+
+def is_admitted(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+    """Tell whether the ledger has accepted a ticket for the patient's current choices and this version."""
+    admission = ADMISSIONS.get(state, study_id, patient)
+    if admission is None or admission.version != study.version:
+        return False
+    entry = rule_for(state, study_id, study, patient)
+    return entry is not None and entry.revision == admission.revision
+
+
+def needs_ticket(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+    """Tell whether a patient may take part by a sealed rule, and only a ticket can show it."""
+    return rule_for(state, study_id, study, patient) is not None and not is_admitted(state, study_id, study, patient)
+
+
+def is_named(state: StateReader, study_id: bytes, patient: bytes) -> bool:
+    """Tell whether the ledger shows that a patient takes part, or took part, in any version of a study."""
+    public = PARTICIPANTS.get(state, study_id, patient)
+    return (public is not None and public.version > 0) or ADMISSIONS.get(state, study_id, patient) is not None
+
+
+def is_valid_ticket(
+    ticket: Ticket, state: StateReader, chain_id: bytes, study_id: bytes, study: StudyEntry, patient: bytes
+) -> bool:
+    """Tell whether a ticket opens all of the patient's locks for a study, and has their hospital's signature."""
+    entry = rule_for(state, study_id, study, patient)
+    hospital = MEMBERS.get(state, hospital_of(state, patient))
+    if entry is None or hospital is None or not hospital.roles:
+        return False
+    # Attack: a hospital signs for a study that its patient has refused or left. It has no key for that lock.
+    locks = [lock for each in choices_of(state, patient, entry) if (lock := each.choice.lock_for(study_id))]
+    if locks != [lock_digest(key) for key in ticket.keys]:
+        return False
+    preimage = ticket_preimage(chain_id, study_id, study.version, patient, entry.revision)
+    try:
+        verify_signature(hospital.service_key, preimage, ticket.signature)
+    except SignatureError:
+        return False
+    return True
+
+
+def with_admission(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, time_ms: int) -> Overlay:
+    """Return the state as it is after a valid ticket for a patient with a sealed rule."""
+    entry = SEALED_RULES.get(state, patient)
+    assert entry is not None, "only sealed rules have tickets"
+    draft = Overlay(state)
+    draft.apply(
+        ADMISSIONS.put(Admission(version=study.version, revision=entry.revision, time_ms=time_ms), study_id, patient)
+    )
+    return draft
+
+
+def choices_of(state: StateReader, patient: bytes, entry: SealedRuleEntry) -> Iterator[ChoiceEntry]:
+    """Yield a patient's sealed rule, and then their sealed withdrawals, oldest first."""
+    for number in range(1 + entry.withdrawals):
+        choice = CHOICES.get(state, patient, number)
+        assert choice is not None, "the entry counts only choices that exist"
+        yield choice
+
+
+def hospital_of(state: StateReader, patient: bytes) -> str:
+    """Return the member that matches a registered patient's sealed rule."""
+    person = PEOPLE.get(state, patient)
+    assert person is not None, "the patient is registered"
+    return present_name(person.member, state)
+
+
+def sealed_rules_by_member(state: StateReader) -> dict[str, int]:
+    """Return how many patients have, or had, a sealed rule, for each current member that has some."""
+    return {name: count for name in MEMBER_NAMES.get(state) if (count := _sealed_rule_count(state, name))}
+
+
+def _sealed_rule_count(state: StateReader, member: str) -> int:
+    """Return how many patients of a member, and of those whose work it does, have or had a sealed rule."""
+    return sum(SEALED_RULE_COUNTS.get(state, name).count for name in all_names(member, state))
+
+
+# --- Ethics boards ----------------------------------------------------------------------------------------------------
+# The members appoint a practitioner to this office by vote, for the whole network.
+
+
+BOARDS_MAX = 64
+
+
+def check_appointment(change: Appoint, state: StateReader) -> None:
+    """Check that an appointment can be made or ended now.
+
+    Raises:
+        ContractError: it is not possible.
+    """
+    boards = ETHICS_BOARDS.get(state)
+    if (change.practitioner in boards) is (change.office is not None):
+        raise ContractError("office.same", "change.office")
+    if change.office is None:
+        return
+    person = PEOPLE.get(state, change.practitioner)
+    if not isinstance(person, Practitioner) or not acts_for(change.name, person.member, state):
+        raise ContractError("identity.not_practitioner", "change.practitioner")
+    if person.revoked_ms is not None:
+        raise ContractError("identity.revoked", "change.practitioner")
+    if len(boards) >= BOARDS_MAX:
+        raise ContractError("office.too_many", "change", most=BOARDS_MAX)
+
+
+def appoint_to_board(change: Appoint, state: StateReader) -> Changes:
+    """Make or end an appointment. ``check_appointment`` must have checked it."""
+    others = tuple(board for board in ETHICS_BOARDS.get(state) if board != change.practitioner)
+    boards = others if change.office is None else (*others, change.practitioner)
+    event = AppointmentChanged(change.practitioner, change.name, change.office)
+    return Changes(ETHICS_BOARDS.put(boards or None), (event,))

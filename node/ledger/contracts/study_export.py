@@ -1,0 +1,238 @@
+"""The rules about what a study gets: the list of its participants, and the lines of an export.
+
+Programs of 0.5.0 must be able to prove a trail with such a line. So the line is a ``study.pull``, which has two more
+cases from version 4 on: the researcher asks for an export, and then each patient's hospital pulls one patient at a
+time. Before that, the hospital shows the patients' tickets by ``study.admit``, which is in no patient's trail.
+"""
+
+from msgspec.structs import replace
+
+from caretrace.protocol.declaring import Key, StateReader, Table
+from caretrace.protocol.study import (
+    EXPORT_PAGE,
+    EXPORT_SINCE,
+    PORTION,
+    SEALED_SINCE,
+    AdmitToExport,
+    CohortPulled,
+    PullCohort,
+    StudyCounted,
+    split_names_clause,
+)
+from node.ledger.contracts.access import decide_for_study, read_request, standing_consents
+from node.ledger.contracts.entries import (
+    MEMBERS,
+    PEOPLE,
+    STUDIES,
+    AccessEntry,
+    Entry,
+    Practitioner,
+    RecordEntry,
+    StudyEntry,
+)
+from node.ledger.contracts.policy import RecordFacts
+from node.ledger.contracts.rule import Call, Changes, ContractError, Overlay, rule
+from node.ledger.contracts.signers import acting_member, signing_practitioner, validity
+from node.ledger.contracts.study import (
+    ADMISSIONS,
+    COHORTS,
+    PARTICIPANTS,
+    PULLS,
+    Pull,
+    check_own,
+    hospital_of,
+    is_admitted,
+    is_open,
+    is_valid_ticket,
+    known_study,
+    needs_ticket,
+    plan_of,
+    sealed_rules_by_member,
+    takes_part,
+    with_admission,
+)
+
+REQUEST_VALID_MS = 3600 * 1000
+"""How long hospitals may write lines after the researcher has asked for an export."""
+LINE_VALID_MS = 24 * 3600 * 1000
+"""How long custodians release a patient's views after the line."""
+
+
+class ExportEntry(Entry, frozen=True, kw_only=True):
+    """A patient's place in a study's export list, and the version and time of their newest line (0: none yet)."""
+
+    place: int
+    version: int
+    time_ms: int
+
+
+EXPORT_REQUESTS = Table(Key("export-request").by_id("study"), Pull, "A study's newest request for an export")
+EXPORT_LENGTHS = Table(
+    Key("export-length").by_id("study"), int, "How many patients a study's export list has", default=0
+)
+EXPORT_LIST = Table(Key("export-list").by_id("study").by_number("place"), bytes, "The DID at one place of that list")
+EXPORTS = Table(Key("export").by_id("study").by_id("patient"), ExportEntry, "A patient in a study's export list")
+EXPORTED_COUNTS = Table(
+    Key("exported").by_id("study").by_number("version"), int, "How many patients have a line of an export", default=0
+)
+
+
+@rule(PullCohort)
+def pull(call: Call, state: StateReader) -> Changes:
+    """Give a study's researcher a page of the current participants, unless there are too few to hide among.
+
+    The page has participants with public rules. After the call, hospitals tell the researcher those with sealed rules.
+    """
+    arguments: PullCohort = call.arguments
+    payer = MEMBERS.get(state, call.payer)
+    if call.version >= EXPORT_SINCE and payer is not None and call.signers[0] == payer.service_key:
+        return _write_line(call, state)
+    did, person = signing_practitioner(call, state)
+    study = known_study(arguments.study, state)
+    check_own(study, did)
+    if person.member != study.member:
+        raise ContractError("identity.moved", "signers")
+    if not is_open(study, call.time_s):
+        raise ContractError("study.not_open", "study")
+    least = call.parameters.study_count_min
+    if study.participants + sum(sealed_rules_by_member(state).values()) < least:
+        raise ContractError("study.too_few", "study", least=least)
+    pages, pulled = max(1, -(-study.lines // PORTION)), Pull(study.version, call.time_ms)
+    writes = PULLS.put(pulled, arguments.study) if call.version >= SEALED_SINCE else {}
+    if call.version >= EXPORT_SINCE and arguments.page == EXPORT_PAGE:
+        if call.time_s < study.terms.start_s:
+            raise ContractError("study.not_open", "study")
+        return Changes(writes | EXPORT_REQUESTS.put(pulled, arguments.study), (_pulled(arguments, study, pages, ()),))
+    if arguments.page >= pages:
+        raise ContractError("study.no_page", "page", pages=pages)
+    listed = COHORTS.get(state, arguments.study, study.version, arguments.page)
+    patients = tuple(each for each in listed if takes_part(state, arguments.study, study, each))
+    return Changes(writes, (_pulled(arguments, study, pages, patients),))
+
+
+def _pulled(arguments: PullCohort, study: StudyEntry, pages: int, patients: tuple[bytes, ...]) -> CohortPulled:
+    return CohortPulled(
+        study=arguments.study,
+        researcher=study.researcher,
+        member=study.member,
+        version=study.version,
+        page=arguments.page,
+        pages=pages,
+        patients=patients,
+    )
+
+
+@rule(AdmitToExport)
+def admit(call: Call, state: StateReader) -> Changes:
+    """Accept the tickets of a hospital's patients, and give each participant a place in the study's export list.
+
+    Patients who do not take part are skipped, because one of them may have withdrawn a moment ago.
+    """
+    arguments: AdmitToExport = call.arguments
+    member = acting_member(call, state, position=0, count=1).name
+    study, draft, is_any = _requested(arguments.study, call, state), Overlay(state), False
+    for each in arguments.patients:
+        about = (arguments.study, study, each.patient)
+        if each.ticket and needs_ticket(draft, *about) and is_valid_ticket(each.ticket, draft, call.chain_id, *about):
+            draft.apply(with_admission(draft, *about, call.time_ms).writes())
+        if _joined_ms(draft, *about) is None or hospital_of(state, each.patient) != member:
+            continue
+        is_any = True
+        if EXPORTS.get(draft, arguments.study, each.patient) is None:
+            place = EXPORT_LENGTHS.get(draft, arguments.study)
+            draft.apply(EXPORTS.put(ExportEntry(place=place, version=0, time_ms=0), arguments.study, each.patient))
+            draft.apply(EXPORT_LIST.put(each.patient, arguments.study, place))
+            draft.apply(EXPORT_LENGTHS.put(place + 1, arguments.study))
+    if not is_any:
+        raise ContractError("study.not_participant", "patients")
+    return Changes(draft.writes(), (StudyCounted(arguments.study, member, study.version),))
+
+
+def _write_line(call: Call, state: StateReader) -> Changes:
+    """Put an export into the trail of the patient at one place of the export list."""
+    arguments: PullCohort = call.arguments
+    member = acting_member(call, state, position=0, count=1).name
+    study = _requested(arguments.study, call, state)
+    is_listed = arguments.page < EXPORT_LENGTHS.get(state, arguments.study)
+    patient = EXPORT_LIST.get(state, arguments.study, arguments.page) if is_listed else None
+    if (
+        not patient
+        or _joined_ms(state, arguments.study, study, patient) is None
+        or hospital_of(state, patient) != member
+    ):
+        raise ContractError("study.not_participant", "page")
+    before = EXPORTS.get(state, arguments.study, patient)
+    assert before is not None, "each patient in the list has an entry"
+    writes = EXPORTS.put(replace(before, version=study.version, time_ms=call.time_ms), arguments.study, patient)
+    if before.version != study.version:
+        count = EXPORTED_COUNTS.get(state, arguments.study, study.version)
+        writes |= EXPORTED_COUNTS.put(count + 1, arguments.study, study.version)
+    return Changes(writes, (_pulled(arguments, study, 0, (patient,)),))
+
+
+def _requested(study_id: bytes, call: Call, state: StateReader) -> StudyEntry:
+    """Return an open study whose researcher has just asked for an export, and may still get it."""
+    study, request = known_study(study_id, state), EXPORT_REQUESTS.get(state, study_id)
+    if code := why_closed(state, study, call.time_s):
+        raise ContractError(code, "study")
+    if request is None or request.version != study.version or call.time_ms > request.time_ms + REQUEST_VALID_MS:
+        raise ContractError("study.export_not_requested", "study")
+    return study
+
+
+def researcher_of(state: StateReader, study: StudyEntry) -> Practitioner:
+    """Return the person who leads a study."""
+    researcher = PEOPLE.get(state, study.researcher)
+    assert isinstance(researcher, Practitioner), "only practitioners register studies"
+    return researcher
+
+
+def why_closed(state: StateReader, study: StudyEntry, time_s: int) -> str:
+    """Return the code of the reason why a study gets no data at a time; empty if it may."""
+    if not is_open(study, time_s) or time_s < study.terms.start_s:
+        return "study.not_open"
+    researcher = researcher_of(state, study)
+    return "identity.moved" if researcher.member != study.member else validity(researcher, time_s, state)
+
+
+def _joined_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> int | None:
+    """Return since when the ledger knows that a patient takes part; None if it does not."""
+    if takes_part(state, study_id, study, patient) and (public := PARTICIPANTS.get(state, study_id, patient)):
+        return public.time_ms
+    if is_admitted(state, study_id, study, patient) and (admission := ADMISSIONS.get(state, study_id, patient)):
+        return admission.time_ms
+    return None
+
+
+# --- What custodians decide -------------------------------------------------------------------------------------------
+# These are no rules of the ledger.
+
+
+def line_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, since_ms: int) -> int:
+    """Return the time of a patient's line, if it is not older and the patient has taken part ever since; else 0."""
+    entry, joined_ms = EXPORTS.get(state, study_id, patient), _joined_ms(state, study_id, study, patient)
+    if entry is None or joined_ms is None or entry.version != study.version:
+        return 0
+    return entry.time_ms if entry.time_ms >= max(since_ms, joined_ms) else 0
+
+
+def may_have_names(
+    state: StateReader, permit: AccessEntry, record: RecordEntry, time_s: int, known: RecordFacts | None = None
+) -> bool:
+    """Tell whether a study's permit gets a record as it is stored.
+
+    The approved plan must ask for names, and a consent for the study must agree to them. A rule is not enough.
+    """
+    assert permit.study is not None, "only reads for a study come here"
+    study = STUDIES.get(state, permit.study)
+    if study is None or not plan_of(state, permit.study, study).names:
+        return False
+    about = (permit.record, record, permit.purpose, time_s)
+    asked = read_request(state, permit.requester, researcher_of(state, study), *about, study=permit.study)
+    # A permit by the patient's rule uses up no consent. So beside it, only consents without limits count.
+    return any(
+        not decide_for_study(state, record.patient, asked, replace(permit, consent=name), known)[0]
+        for name, entry in standing_consents(state, record.patient, asked)
+        if permit.study in split_names_clause(entry.provision)[1]
+        and (name == permit.consent or (entry.uses, entry.records_max) == (None, None))
+    )

@@ -1,0 +1,189 @@
+"""Asks one peer, and answers it.
+
+Requests to one peer share a few long-lived streams.
+
+A request is a frame of one byte (length of the service's name), the name and the payload. Its answer is a frame of
+one byte (0: answered, 1: refused) and the payload or the reason. A stream carries one request after the other. If the
+asking node gives up, it resets the stream, so a late answer can never be taken for the next one.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+
+import trio
+
+from node.ledger.network.frames import FrameDecoder, encode_frame
+from node.ledger.network.peers import (
+    NO_SUCH_SERVICE,
+    Allowance,
+    NetworkLimits,
+    PeerFaultError,
+    PeerUnreachableError,
+    RequestHandler,
+    RequestRefusedError,
+    RequestTimeoutError,
+)
+from node.ledger.network.transport import STREAM_ENDS, ProtocolRefusedError
+from node.ledger.network.yamux import MuxerStream
+
+REQUEST_PROTOCOL = "/caretrace/request/1"
+
+
+_ANSWERED, _REFUSED = b"\x00", b"\x01"
+_REASON_BYTES_MAX = 256
+_SERVICE_BYTES_MAX = 64
+
+
+class _Deadline:
+    """When a request fails. Progress moves it, but never further ahead than one timeout."""
+
+    def __init__(self, timeout_s: float, sending_s: float, timeouts_max: int) -> None:
+        sent_s = trio.current_time() + sending_s
+        self.scope = trio.CancelScope(deadline=sent_s + timeout_s)
+        self._timeout_s = timeout_s
+        self._latest_s = sent_s + timeouts_max * timeout_s
+
+    def extend(self, earned_s: float) -> None:
+        later_s = min(self.scope.deadline + earned_s, trio.current_time() + self._timeout_s, self._latest_s)
+        self.scope.deadline = max(self.scope.deadline, later_s)
+
+
+class Requester:
+    """Sends requests to one peer, as many at a time as it answers."""
+
+    def __init__(self, limits: NetworkLimits, open_stream: Callable[[], Awaitable[MuxerStream]]) -> None:
+        """``open_stream`` raises PeerUnreachableError without a connection."""
+        self._limits = limits
+        self._frame_bytes_max = limits.message_size_bytes_max + 1
+        self._open_stream = open_stream
+        self._turns = trio.Semaphore(limits.request_streams_max)
+        self._idle: list[MuxerStream] = []
+        self._deadlines: set[_Deadline] = set()
+        self._arriving: set[MuxerStream] = set()
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a request has no answer yet."""
+        return bool(self._deadlines)
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether an answer has arrived in part."""
+        return bool(self._arriving)
+
+    def forget_streams(self) -> None:
+        """Forget the streams, because the connection ended."""
+        self._idle.clear()
+
+    async def ask(self, service: str, payload: bytes, timeout_s: float) -> bytes:
+        """Send one request and wait for its answer. The time that the line needs for the bytes does not count.
+
+        Raises:
+            PeerUnreachableError, RequestRefusedError, RequestTimeoutError: the peer did not answer it.
+            PeerFaultError: the answer is malformed.
+        """
+        name = service.encode()
+        assert len(name) <= _SERVICE_BYTES_MAX, f"too long a name for a service: {service}"
+        request = encode_frame(bytes([len(name)]) + name + payload)
+        assert len(payload) < self._frame_bytes_max, f"a request of {len(payload)} bytes is too large to send"
+        began_s = trio.current_time()
+        deadline = _Deadline(timeout_s, len(payload) / self._limits.bytes_per_s_min, self._limits.timeouts_max)
+        self._deadlines.add(deadline)
+        try:
+            with deadline.scope:
+                async with self._turns:
+                    answer = await self._exchange(request)
+        except STREAM_ENDS as error:
+            raise PeerUnreachableError("the connection ended before the answer") from error
+        except ProtocolRefusedError as error:
+            raise PeerUnreachableError("it answers no requests") from error
+        finally:
+            self._deadlines.remove(deadline)
+        if not deadline.scope.cancelled_caught:
+            return _content_of(answer)
+        waited_s = deadline.scope.deadline - began_s
+        if waited_s > timeout_s + 1:
+            raise RequestTimeoutError(f"no complete answer within {waited_s:.0f} s: the line may be too slow")
+        raise RequestTimeoutError(f"no answer within {timeout_s:g} s")
+
+    async def _exchange(self, request: bytes) -> bytes:
+        while self._idle and self._idle[-1].is_over:
+            self._idle.pop()
+        stream = self._idle.pop() if self._idle else await self._open_stream()
+        stream.may_grow = True  # An answer is kept whole anyway, so a small window saves no memory.
+        try:
+            await stream.write(request)
+            answer = await self._read_answer(stream)
+        except BaseException:
+            stream.break_off()
+            raise
+        finally:
+            self._arriving.discard(stream)
+        self._idle.append(stream)
+        return answer
+
+    async def _read_answer(self, stream: MuxerStream) -> bytes:
+        decoder = FrameDecoder(self._frame_bytes_max)
+        while True:
+            data = await stream.read()
+            self._arriving.add(stream)
+            # All open requests get more time, because they share the line and the streams.
+            for deadline in self._deadlines:
+                deadline.extend(len(data) / self._limits.bytes_per_s_min)
+            if messages := decoder.feed(data):
+                if len(messages) > 1 or decoder.pending_bytes:
+                    raise PeerFaultError("answered one request twice")
+                return messages[0]
+
+
+def _content_of(answer: bytes) -> bytes:
+    if answer[:1] == _REFUSED:
+        words = answer[1 : _REASON_BYTES_MAX + 1].decode("utf-8", "replace")
+        raise RequestRefusedError("".join(filter(str.isprintable, words)))  # It may be logged.
+    if answer[:1] != _ANSWERED:
+        raise PeerFaultError("answered a request with something else")
+    return answer[1:]
+
+
+class Responder:
+    """Answers the requests of one peer, with limits on how many at a time and in a second."""
+
+    def __init__(self, peer_name: str, limits: NetworkLimits, services: Mapping[str, RequestHandler]) -> None:
+        """Answer with these ``services``; more may be added later."""
+        self._peer_name = peer_name
+        self._limits = limits
+        self._services = services
+        self._allowance = Allowance(limits.requests_per_s, 2 * limits.requests_per_s)
+        self._streams = 0
+
+    async def serve(self, stream: MuxerStream) -> None:
+        """Answer every request of a stream until the stream ends (it raises then)."""
+        # Twice as many as the peer may use: it may have reset one and opened the next before we noticed.
+        if self._streams >= 2 * self._limits.request_streams_max:
+            return
+        self._streams += 1
+        try:
+            decoder = FrameDecoder(self._limits.message_size_bytes_max + 1 + _SERVICE_BYTES_MAX)
+            while True:
+                for request in decoder.feed(await stream.read()):
+                    await stream.write(encode_frame(await self._answer(request)))
+        finally:
+            self._streams -= 1
+
+    async def _answer(self, request: bytes) -> bytes:
+        if not self._allowance.take():
+            return _REFUSED + b"asked too often"
+        name_end = 1 + request[0] if request else 0
+        if not 1 < name_end <= len(request):
+            raise PeerFaultError("sent a request without a service")
+        handler = self._services.get(request[1:name_end].decode("ascii", "replace"))
+        if handler is None:
+            return _REFUSED + NO_SUCH_SERVICE.encode()
+        try:
+            with trio.fail_after(self._limits.request_handling_s_max):
+                answer = await handler(self._peer_name, request[name_end:])
+        except RequestRefusedError as refusal:
+            return _REFUSED + str(refusal).encode()[:_REASON_BYTES_MAX]
+        except trio.TooSlowError:
+            return _REFUSED + b"took too long"
+        assert len(answer) <= self._limits.message_size_bytes_max, f"an answer of {len(answer)} bytes is too large"
+        return _ANSWERED + answer

@@ -1,0 +1,687 @@
+"""Lets a node begin with a snapshot: transfers the state in parts, then the blocks below it (docs/spec/snapshot.md).
+
+Pruning moves the lowest stored block the other way. A node fetches single old blocks for readers in both cases.
+"""
+
+import logging
+import shutil
+from bisect import bisect_left
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import Path
+from typing import TypeVar
+
+import trio
+
+from caretrace.protocol.block import OUTCOME, faults_tolerated
+from caretrace.protocol.codec import DecodeError, Form, encode
+from caretrace.protocol.epochs import Epochs
+from caretrace.protocol.transaction import decode_transaction
+from node.ledger.execution.transition import trail_of
+from node.ledger.network.peers import Carrier, PeerFaultError, RequestError, RequestRefusedError
+from node.ledger.replication.chain import Chain
+from node.ledger.replication.wire import (
+    HISTORY,
+    HISTORY_BYTES_MAX,
+    HISTORY_REQUEST,
+    HISTORY_SERVICE,
+    PARTS,
+    PARTS_BYTES_MAX,
+    PARTS_REQUEST,
+    PARTS_SERVICE,
+    SEEN,
+    SEEN_REQUEST,
+    SEEN_SERVICE,
+    SNAPSHOT_SERVICE,
+    HistoryRequest,
+    PartsRequest,
+    SeenRequest,
+    size_of,
+)
+from storage.blocks import Receipts, height_key
+from storage.database import BODY, CERTIFICATE, HEADER, OUTCOMES, RESULT, DatabaseCorruptError
+from storage.files import arriving_folder
+from storage.snapshot import (
+    FOUNDATION,
+    PART_BYTES_MAX,
+    Arriving,
+    Foundation,
+    HeldSnapshot,
+    HistoryMismatchError,
+    Part,
+    SeenList,
+    SnapshotError,
+    VerifiedBlock,
+    add_below,
+    check_foundation,
+    check_past_block,
+    drop_lowest,
+)
+
+T = TypeVar("T")
+log = logging.getLogger("caretrace.snapshot")
+
+
+# --- Serving ----------------------------------------------------------------------------------------------------------
+
+
+HELD_MAX = 2
+FRESH_S = 20.0
+# Longer than one answer can take on the slowest line.
+IDLE_S = 300.0
+AGE_S_MAX = 900.0
+# A large state needs longer, so a snapshot is kept one more second for each MiB that was sent.
+# Attack: a member keeps fetching, so that this node's disk keeps all overwritten values.
+BYTES_PER_EXTRA_S = 1 << 20
+EXTRA_S_MAX = 6 * 3600.0
+SWEEP_EVERY_S = 5.0
+
+
+@dataclass(slots=True)
+class _SnapshotLease:
+    snapshot: HeldSnapshot
+    made_at: float
+    used_at: float
+    sent_bytes: int = 0
+
+    def has_expired(self, now: float) -> bool:
+        extra_s = min(self.sent_bytes / BYTES_PER_EXTRA_S, EXTRA_S_MAX)
+        return now - self.used_at > IDLE_S or now - self.made_at > AGE_S_MAX + extra_s
+
+
+class Snapshots:
+    """Serves the state in parts to peers that lack it, and old blocks to peers that started from a snapshot.
+
+    A peer gets the snapshot of one height. This node keeps at most ``HELD_MAX`` of them, and each expires. One costs
+    128 KiB for hashes, and the space for the old values in LevelDB. A separate thread reads one answer at a time, so
+    that consensus continues.
+    """
+
+    def __init__(self, chain: Chain, network: Carrier) -> None:
+        """Serve ``chain`` over ``network``."""
+        self._chain = chain
+        self._network = network
+        self._held: dict[int, _SnapshotLease] = {}
+        self._turn = trio.CapacityLimiter(1)
+
+    def serve(self) -> None:
+        """Answer peers that lack the state or history."""
+        self._network.on_request(SNAPSHOT_SERVICE, self._offer)
+        self._network.on_request(PARTS_SERVICE, self._parts)
+        self._network.on_request(SEEN_SERVICE, self._seen)
+        self._network.on_request(HISTORY_SERVICE, self._history)
+
+    async def run(self) -> None:
+        """Release snapshots that are no longer used, until cancelled."""
+        while True:
+            await trio.sleep(SWEEP_EVERY_S)
+            now = trio.current_time()
+            for height, held in list(self._held.items()):
+                if held.has_expired(now):
+                    del self._held[height]
+
+    async def _offer(self, _peer: str, _payload: bytes) -> bytes:
+        await trio.lowlevel.checkpoint()
+        head, now = self._chain.head, trio.current_time()
+        if head.certificate is None:
+            raise RequestRefusedError("no block is committed yet")
+        newest = self._held.get(max(self._held, default=0))
+        if newest is None or (newest.snapshot.height < head.height and now - newest.made_at > FRESH_S):
+            while len(self._held) >= HELD_MAX:
+                del self._held[min(self._held, key=lambda height: self._held[height].used_at)]
+            depth = self._chain.genesis.body.tree_depth
+            newest = self._held[head.height] = _SnapshotLease(HeldSnapshot(self._chain.ledger, depth), now, now)
+        newest.used_at = now
+        return encode(newest.snapshot.foundation)
+
+    async def _parts(self, _peer: str, payload: bytes) -> bytes:
+        request = _decoded(PARTS_REQUEST, payload)
+        held = self._snapshot_at(request.height)
+        if any(part >= held.part_count for part in request.parts):
+            raise PeerFaultError("asked for a part that no state of this network has")
+
+        def read() -> list[Part]:
+            parts: list[Part] = []
+            size_bytes = 0
+            for part in request.parts:
+                entries: list[tuple[bytes, bytes]] = []
+                for entry in held.entries(part, b"" if parts else request.behind):
+                    entries.append(entry)
+                    size_bytes += size_of((entry,))
+                    if size_bytes >= PARTS_BYTES_MAX:
+                        return parts or [tuple(entries)]
+                parts.append(tuple(entries))
+            return parts
+
+        answer = encode(await self._read_in_thread(read))
+        if request.height in self._held:
+            self._held[request.height].sent_bytes += len(answer)
+        return answer
+
+    async def _seen(self, _peer: str, payload: bytes) -> bytes:
+        request = _decoded(SEEN_REQUEST, payload)
+        held = self._snapshot_at(request.height)
+
+        def read() -> list[SeenList]:
+            lists: list[SeenList] = []
+            size_bytes = 0
+            for each in held.seen_after(request.minute, request.block):
+                size_bytes += 32 + len(each.ids)
+                if lists and size_bytes > PARTS_BYTES_MAX:
+                    break
+                lists.append(each)
+            return lists
+
+        return encode(await self._read_in_thread(read))
+
+    async def _history(self, _peer: str, payload: bytes) -> bytes:
+        request, ledger = _decoded(HISTORY_REQUEST, payload), self._chain.ledger
+        if not ledger.history_from <= request.height <= ledger.head.height:
+            raise RequestRefusedError("that block is not here")
+
+        def read() -> list[bytes]:
+            blocks: list[bytes] = []
+            size_bytes = 0
+            for height in range(request.height, max(1, ledger.history_from) - 1, -1):
+                block = ledger.encoded_whole_block(height)
+                size_bytes += len(block)
+                if blocks and size_bytes > HISTORY_BYTES_MAX:
+                    break
+                blocks.append(block)
+            return blocks
+
+        return encode(await self._read_in_thread(read))
+
+    def _snapshot_at(self, height: int) -> HeldSnapshot:
+        held = self._held.get(height)
+        if held is None:
+            raise RequestRefusedError("the state of that height is held no more")
+        held.used_at = trio.current_time()
+        return held.snapshot
+
+    async def _read_in_thread(self, read: Callable[[], T]) -> T:
+        return await trio.to_thread.run_sync(read, limiter=self._turn)
+
+
+def _decoded(form: Form[T], payload: bytes) -> T:
+    try:
+        return form.decode(payload)
+    except DecodeError as error:
+        raise PeerFaultError(f"asked for a snapshot malformedly: {error}") from None
+
+
+# --- Fetching ---------------------------------------------------------------------------------------------------------
+# The parts come from several members at once, so that a node need not execute every block since genesis.
+#
+# One certificate proves all parts, and a member that sends something else is disconnected. Any certified height will
+# do, because the remaining blocks are fetched afterwards. One honest member's height is new enough, so at least f + 1
+# are asked. Members offer different heights while new blocks are committed. Most parts are the same at all heights and
+# are identified by their hash, so any member that has a part can send it, and parts from before an interruption are
+# kept.
+
+
+REQUEST_TIMEOUT_S = 20.0
+OFFER_TIMEOUT_S = 5.0
+OFFERS_WITHIN_S = 5.0
+OFFERS_AGAIN_S = 0.25
+# Members that send at the same time. They share this node's line, and on a slow one more of them would all time out.
+SENDERS_MAX = 4
+# No more members are asked once there are this many offers, and f + 1.
+OFFERS_ENOUGH = 8
+PARTS_PER_REQUEST_MAX = 256
+ROUNDS_WITHOUT_GAIN_MAX = 3
+ROUND_PAUSE_S = 1.0
+RETRY_AFTER_S = 30.0
+LOG_EVERY_PARTS = 512
+ENTRIES_PER_BLOCK = 1000
+
+
+class _Parts:
+    """Which parts are missing, and which have been requested."""
+
+    def __init__(self, missing: Sequence[int], peer_count: int) -> None:
+        self._missing = dict.fromkeys(missing)
+        self._share = max(1, min(PARTS_PER_REQUEST_MAX, len(missing) // (4 * peer_count)))
+        self.in_flight = 0
+
+    @property
+    def are_missing(self) -> bool:
+        return bool(self._missing) or self.in_flight > 0
+
+    def take(self, has: Callable[[int], bool]) -> list[int]:
+        taken = list(islice(filter(has, self._missing), self._share))
+        for part in taken:
+            del self._missing[part]
+        self.in_flight += len(taken)
+        return taken
+
+    def give_back(self, asked: Sequence[int], given: Sequence[int]) -> None:
+        self.in_flight -= len(asked)
+        self._missing.update(dict.fromkeys(asked[len(given) :]))
+
+
+class StateFetch:
+    """Stores a complete state in a folder beside the ledger. The node then restarts and replaces the ledger with it."""
+
+    def __init__(
+        self, chain: Chain, network: Carrier, ledger_folder: Path, genesis_state: Mapping[bytes, bytes]
+    ) -> None:
+        """Fetch over ``network``, into a folder beside the chain's ledger."""
+        self._chain = chain
+        self._network = network
+        self._folder = arriving_folder(ledger_folder)
+        self._genesis_state = genesis_state
+        self._depth = chain.genesis.body.tree_depth
+        self._is_here = False
+        self._turn = trio.Lock()
+        self._not_before = 0.0
+        self._slow: set[str] = set()
+        self._writing = trio.Lock()
+        self.progress: tuple[int, int] | None = None
+        """How many parts are here, and how many there are, while a state is being fetched."""
+
+    def cost_in_blocks(self) -> int:
+        """Return how many missing blocks a node should execute rather than fetch a state as large as its own.
+
+        Otherwise, a node would be far behind again after each fetch of a large state, and would never catch up.
+        """
+        return self._chain.ledger.state.estimate_entry_count() // ENTRIES_PER_BLOCK
+
+    async def take(self) -> bool:
+        """Fetch the newest state that members offer. Return False if none is above this node's last block."""
+        async with self._turn:  # If several callers ask, they all wait for the same state.
+            if not self._is_here and trio.current_time() >= self._not_before:
+                self._is_here = await self._fetch()
+                self._not_before = trio.current_time() + RETRY_AFTER_S
+            return self._is_here
+
+    async def _fetch(self) -> bool:
+        done = False
+        self._slow.clear()
+        try:
+            with closing(Arriving.open(self._folder, self._depth)) as arriving:
+                done = await self._fetch_into(arriving)
+        except* DatabaseCorruptError as group:
+            # The new copy is damaged, not the ledger. Otherwise the node would move the ledger to quarantine.
+            log.error("the fetched part of the state is damaged on disk, so it is fetched again: %s", group.exceptions)
+            shutil.rmtree(self._folder)
+        finally:
+            self.progress = None
+        return done
+
+    async def _fetch_into(self, arriving: Arriving) -> bool:
+        fruitless = 0
+        while fruitless < ROUNDS_WITHOUT_GAIN_MAX:
+            offers = await self._offers()
+            if offers is None:
+                return False
+            # Attack: a member always offers the newest state, but never sends it. So do not choose its offer again.
+            choice = [offer for peer, offer in offers.items() if peer not in self._slow] or list(offers.values())
+            newest = max(choice, key=lambda offer: offer.header.height)
+            if newest.header.height <= self._chain.head.height:
+                return False
+            log.info("takes the state of block %d from %s", newest.header.height, ", ".join(sorted(offers)))
+            await trio.to_thread.run_sync(arriving.begin, newest)
+            before = len(arriving.missing)
+            await self._fetch_parts(arriving, offers)
+            if not arriving.missing and await self._fetch_seen(arriving, offers):
+                arriving.finish(self._chain.genesis, self._genesis_state, self._chain.ledger.vote_log_key)
+                log.info("the state of block %d is here, whole and checked", newest.header.height)
+                return True
+            fruitless = 0 if len(arriving.missing) < before else fruitless + 1
+            await trio.sleep(ROUND_PAUSE_S)
+        log.warning("no member can send the state now")
+        return False
+
+    async def _offers(self) -> dict[str, Foundation] | None:
+        """Ask the connected members; None if fewer than f + 1 offer a certified state in time."""
+        validators = self._chain.ledger.validators
+        faults_max = faults_tolerated(len(validators.validators))
+        until = trio.current_time() + OFFERS_WITHIN_S
+        while trio.current_time() < until:
+            offers: dict[str, Foundation] = {}
+            connected = [peer.name for peer in self._network.statuses() if peer.connected]
+            unasked = iter(sorted(connected, key=lambda peer: (peer in self._slow, peer not in validators.names)))
+            async with trio.open_nursery() as nursery:
+                for _ in range(SENDERS_MAX):
+                    nursery.start_soon(self._ask_offers, unasked, offers, max(OFFERS_ENOUGH, faults_max + 1))
+            if len(offers) > faults_max:
+                return offers
+            await trio.sleep(OFFERS_AGAIN_S)  # After a start, members connect one after the other.
+        return None
+
+    async def _ask_offers(self, unasked: Iterator[str], offers: dict[str, Foundation], enough: int) -> None:
+        while len(offers) < enough and (peer := next(unasked, None)):
+            await self._ask_offer(peer, offers)
+
+    async def _ask_offer(self, peer: str, offers: dict[str, Foundation]) -> None:
+        try:
+            offer = FOUNDATION.decode(await self._network.request(peer, SNAPSHOT_SERVICE, b"", OFFER_TIMEOUT_S))
+            check_foundation(offer, self._chain.genesis)
+        except RequestError as error:
+            log.info("%s offers no state: %s", peer, error)
+        except (DecodeError, SnapshotError) as error:
+            self._network.drop(peer, f"offered an invalid state: {error}")
+        else:
+            offers[peer] = offer
+
+    async def _fetch_parts(self, arriving: Arriving, offers: Mapping[str, Foundation]) -> None:
+        """Fetch the missing parts from the members that offer the state, several at a time."""
+        parts = _Parts(arriving.missing, min(len(offers), SENDERS_MAX))
+        self._report_progress(arriving)
+        unasked = iter(sorted(offers, key=lambda peer: (peer in self._slow, -offers[peer].header.height)))
+
+        async def fetch() -> None:
+            for peer in unasked:
+                await self._fetch_from(peer, offers[peer], arriving, parts)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(SENDERS_MAX):
+                nursery.start_soon(fetch)
+
+    async def _fetch_from(self, peer: str, offer: Foundation, arriving: Arriving, parts: _Parts) -> None:
+        foundation = arriving.foundation
+        assert foundation is not None, "a foundation is chosen before its parts are fetched"
+        while parts.are_missing:
+            asked = parts.take(lambda part: offer.part_hash(part) == foundation.part_hash(part))
+            if not asked:
+                if not parts.in_flight:
+                    return
+                await trio.sleep(0.05)  # Another member may still fail to send its part.
+                continue
+            given: Sequence[int] = ()
+            try:
+                answer = await self._ask_parts(peer, offer.header.height, asked)
+                async with self._writing:
+                    found = dict(zip(asked, answer, strict=False))
+                    await trio.to_thread.run_sync(arriving.add_parts, found)
+                given = asked[: len(answer)]
+                self._report_progress(arriving)
+            except RequestError as error:
+                log.info("%s does not give parts of the state: %s", peer, error)
+                self._slow.add(peer)
+                return
+            except (DecodeError, SnapshotError) as error:
+                self._network.drop(peer, f"gave wrong parts of the state: {error}")
+                return
+            finally:
+                parts.give_back(asked, given)
+
+    async def _ask_parts(self, peer: str, height: int, asked: Sequence[int]) -> Sequence[Part]:
+        """Ask for parts. A part that is too large for one answer takes several.
+
+        Attack: somebody chooses the names of their entries so that all belong to one part.
+        """
+        begun: Part = ()
+        while True:
+            request = encode(PartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(asked)))
+            answer = PARTS.decode(await self._network.request(peer, PARTS_SERVICE, request, REQUEST_TIMEOUT_S))
+            if not 0 < len(answer) <= len(asked):
+                raise SnapshotError("gave as many parts as nobody asked for")
+            begun += answer[0]
+            if size_of(answer[0]) < PARTS_BYTES_MAX:
+                return (begun, *answer[1:])
+            if size_of(begun) > PART_BYTES_MAX:
+                raise SnapshotError("a part has no end")
+            asked = asked[:1]
+
+    async def _fetch_seen(self, arriving: Arriving, offers: Mapping[str, Foundation]) -> bool:
+        """Fetch the state's lists of known transaction ids, from one member after the other."""
+        assert arriving.foundation is not None, "the parts of the state are complete"
+        height = arriving.foundation.header.height
+        for peer in sorted(peer for peer, offer in offers.items() if offer.header.height == height):
+            try:
+                while not arriving.is_every_list_here:
+                    request = encode(SeenRequest(height, *arriving.last_seen))
+                    answer = SEEN.decode(await self._network.request(peer, SEEN_SERVICE, request, REQUEST_TIMEOUT_S))
+                    if not answer:
+                        raise SnapshotError("lists of seen ids are left out")
+                    await trio.to_thread.run_sync(arriving.add_seen, answer)
+            except RequestError as error:
+                log.info("%s does not give the seen ids: %s", peer, error)
+                self._slow.add(peer)
+            except (DecodeError, SnapshotError) as error:
+                # It is unknown which ids this member left out, so start again with the next member.
+                arriving.drop_seen()
+                self._network.drop(peer, f"gave wrong lists of seen ids: {error}")
+            else:
+                return True
+        return False
+
+    def _report_progress(self, arriving: Arriving) -> None:
+        had = self.progress
+        here, of = arriving.part_counts
+        self.progress = (here, of)
+        if had is None or here // LOG_EVERY_PARTS != had[0] // LOG_EVERY_PARTS:
+            log.info("the state: %d of %d parts", here, of)
+
+
+# --- Fetching the blocks below a snapshot -----------------------------------------------------------------------------
+
+history_log = logging.getLogger("caretrace.history")
+
+
+# Spend at most a quarter of the time on history that nobody has requested.
+REST_PER_WORK = 3.0
+REST_S_MIN = 0.02
+NOBODY_HAS_IT_S = 5.0
+HASTE_S = 10.0
+DAY_MS = 24 * 3600 * 1000
+LOG_EVERY_BLOCKS = 1000
+
+
+class History:
+    """Fetches the blocks below this node's lowest one, from the newest downwards. Each is proven by the one above it.
+
+    It works slowly, so that consensus never waits for it. It hurries for a while after somebody requests a missing
+    block.
+    """
+
+    def __init__(self, chain: Chain, network: Carrier, on_whole: Callable[[], None], history_days: int) -> None:
+        """Fetch over ``network``. ``on_whole`` is called once the history is complete, even if it was from the start.
+
+        The history is complete if it has all blocks of the last ``history_days`` days. 0 means all blocks.
+        """
+        self._chain = chain
+        self._network = network
+        self._on_whole = on_whole
+        self._history_days = history_days
+        self._hasty_until = 0.0
+
+    async def run(self) -> None:
+        """Fetch until the history is complete."""
+        ledger = self._chain.ledger
+        if not self._is_whole():
+            history_log.info("history from block %d on is here; what is below is fetched", ledger.history_from)
+        while not self._is_whole():
+            gained = False
+            for peer in self._network.statuses():
+                if peer.connected and not self._is_whole():
+                    gained |= await self._fetch_from(peer.name)
+            if not gained:
+                await trio.sleep(NOBODY_HAS_IT_S)
+        self._on_whole()
+
+    def _is_whole(self) -> bool:
+        ledger = self._chain.ledger
+        if ledger.history_from == 1 or not self._history_days or ledger.history_from > ledger.head.height:
+            return ledger.history_from == 1
+        return ledger.header(ledger.history_from).time_ms < ledger.head.header.time_ms - self._history_days * DAY_MS
+
+    async def _fetch_from(self, peer: str) -> bool:
+        """Store the blocks of one peer's answer. Return whether it had any."""
+        ledger, before = self._chain.ledger, self._chain.ledger.history_from
+        began = trio.current_time()
+        try:
+            request = encode(HistoryRequest(before - 1))
+            blocks = HISTORY.decode(await self._network.request(peer, HISTORY_SERVICE, request, REQUEST_TIMEOUT_S))
+            for block in blocks:
+                if not self._is_whole():
+                    self._take(block)
+                    await trio.lowlevel.checkpoint()
+        except RequestError as error:
+            history_log.debug("%s does not give history: %s", peer, error)
+        except (DecodeError, HistoryMismatchError) as error:
+            self._network.drop(peer, f"gave a wrong block of the past: {error}")
+        if ledger.history_from < before:
+            await self._rest(trio.current_time() - began)
+        return ledger.history_from < before
+
+    def _take(self, data: bytes) -> None:
+        ledger = self._chain.ledger
+        past = check_past_block(data, ledger.link_below, ledger.epochs)
+        ids = [transaction.id for transaction in past.transactions]
+        add_below(ledger, past.block, ids, trail_of(past.transactions, past.outcomes))
+        height = past.block.header.height
+        if height % LOG_EVERY_BLOCKS == 0 or height == 1:
+            history_log.info("history from block %d on is here", height)
+
+    async def _rest(self, worked_s: float) -> None:
+        ledger, now = self._chain.ledger, trio.current_time()
+        if ledger.is_history_missed:
+            ledger.is_history_missed = False
+            self._hasty_until = now + HASTE_S
+        if now > self._hasty_until:
+            await trio.sleep(max(REST_S_MIN, REST_PER_WORK * worked_s))
+
+
+# --- Single blocks for readers ----------------------------------------------------------------------------------------
+
+
+READER_TIMEOUT_S = 5.0
+BLOCKS_KEPT_MAX = 4
+RECEIPTS_KEPT_MAX = 4096
+
+
+async def _request_block(
+    network: Carrier, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
+) -> VerifiedBlock:
+    """Request one past block from a member, and check it as ``check_past_block`` does.
+
+    Raises:
+        RequestError: the member does not send it.
+        DecodeError, HistoryMismatchError: the member sent something else.
+    """
+    answer = HISTORY.decode(await network.request(peer, HISTORY_SERVICE, encode(HistoryRequest(height)), timeout_s))
+    past = check_past_block(answer[0], link, epochs) if answer else None
+    if past is None or past.block.header.height != height:
+        raise HistoryMismatchError("it is not the block of that height")
+    return past
+
+
+class PastBlocks:
+    """Finds transactions in blocks of other members, and keeps their receipts for a while.
+
+    A node lacks old blocks if it removed them (``Pruning``), or while it fetches its history. The ledger's state names
+    what an old block created, such as a record, but only the block has the transaction.
+    """
+
+    def __init__(self, chain: Chain, network: Carrier) -> None:
+        """Fetch over ``network``."""
+        self._chain = chain
+        self._network = network
+        self._blocks: OrderedDict[int, VerifiedBlock] = OrderedDict()
+        self._proofs = Receipts(lambda height: self._blocks[height].block)
+        self._receipts: OrderedDict[bytes, bytes] = OrderedDict()
+
+    async def creator(self, thing: bytes, height: int) -> bytes | None:
+        """Return the transaction that created something at a height, or None if no connected member gives its block."""
+        past = self._blocks.get(height) or await self._fetch(height)
+        if past is None:
+            return None
+        index = next(index for subject, index in trail_of(past.transactions, past.outcomes) if subject == thing)
+        tx_id = past.outcomes[index].id
+        self._receipts[tx_id] = self._proofs.receipt(tx_id, height, index)
+        if len(self._receipts) > RECEIPTS_KEPT_MAX:
+            self._receipts.popitem(last=False)
+        return tx_id
+
+    def receipt(self, tx_id: bytes) -> bytes | None:
+        """Return the receipt of a transaction that ``creator`` has found lately."""
+        return self._receipts.get(tx_id)
+
+    async def _fetch(self, height: int) -> VerifiedBlock | None:
+        for peer in self._network.statuses():
+            if not peer.connected:
+                continue
+            try:
+                epochs = self._chain.ledger.epochs
+                past = await _request_block(self._network, peer.name, height, None, epochs, READER_TIMEOUT_S)
+            except RequestError as error:
+                history_log.debug("%s does not give block %d: %s", peer.name, height, error)
+            except (DecodeError, HistoryMismatchError) as error:
+                self._network.drop(peer.name, f"gave a wrong block of the past: {error}")
+            else:
+                self._blocks[height] = past
+                if len(self._blocks) > BLOCKS_KEPT_MAX:
+                    self._blocks.popitem(last=False)
+                return past
+        return None
+
+
+# --- Pruning ----------------------------------------------------------------------------------------------------------
+
+
+class Pruning:
+    """Removes old blocks that enough other members keep, if the node's settings limit its history.
+
+    The state, the newest blocks and the chain of epochs stay. Removed blocks can be fetched again from other members,
+    as after a snapshot.
+    """
+
+    def __init__(self, chain: Chain, network: Carrier, history_days: int) -> None:
+        """Keep blocks for ``history_days`` days. 0 keeps all."""
+        self._chain = chain
+        self._network = network
+        self.history_days = history_days
+
+    def wanted_from(self) -> int:
+        """Return the lowest height to keep.
+
+        The newest block that is too old stays: it marks that the blocks below it need not be fetched.
+        """
+        ledger = self._chain.ledger
+        if not self.history_days:
+            return ledger.history_from
+        heights = range(ledger.history_from, ledger.head.height)
+        oldest_ms = ledger.head.header.time_ms - self.history_days * DAY_MS
+        too_old = bisect_left(heights, oldest_ms, key=lambda height: ledger.header(height).time_ms)
+        return ledger.history_from + max(0, too_old - 1)
+
+    @property
+    def copies_needed(self) -> int:
+        """How many other members must have a block: one more than may be dishonest."""
+        return faults_tolerated(len(self._chain.ledger.validators.validators)) + 1
+
+    async def find_copies(self) -> list[str]:
+        """Return the validators that have proven that they have all blocks that would be removed."""
+        ledger = self._chain.ledger
+        lowest, validators = ledger.history_from, ledger.validators.validators
+        link = ledger.header(lowest).digest(), ledger.result(lowest).digest()
+        holders = []
+        for peer in self._network.statuses():
+            if peer.connected and peer.name in {validator.name for validator in validators}:
+                try:
+                    # A member that has a block also has all blocks above it.
+                    await _request_block(self._network, peer.name, lowest, link, ledger.epochs, REQUEST_TIMEOUT_S)
+                    holders.append(peer.name)
+                except (RequestError, DecodeError, HistoryMismatchError):
+                    continue
+        return holders
+
+    def run(self, progress: Callable[[int, int], None]) -> int:
+        """Remove the blocks below ``wanted_from``, and return how many. Call this in a thread of its own."""
+        ledger = self._chain.ledger
+        first, last = ledger.history_from, self.wanted_from()
+        while ledger.history_from < last:
+            height = ledger.history_from
+            transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
+            outcomes = [OUTCOME.decode(outcome) for outcome in ledger.outcomes(height)]
+            drop_lowest(ledger, transactions, trail_of(transactions, outcomes))
+            progress(height + 1 - first, last - first)
+        for area in (HEADER, RESULT, CERTIFICATE, BODY, OUTCOMES):
+            ledger.database.compact(area, height_key(last))
+        return last - first

@@ -1,0 +1,532 @@
+"""Shows what came of requests to read records, and whether somebody could read a record now.
+
+``Treatment`` tells until when a practitioner may read a patient's records, and which of them they see in lists.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from copy import copy
+from functools import cached_property
+from typing import NamedTuple
+
+from msgspec import UNSET
+from msgspec.structs import asdict, replace
+
+from caretrace.answers.access import AccessLine, AccessPermit
+from caretrace.answers.consent import ReadCheck
+from caretrace.answers.fields import Omittable
+from caretrace.answers.trail import TrailLine
+from caretrace.protocol.codes import EMERGENCY_PURPOSE, PURPOSES, marks_in
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.refusals import LEAVE_OUT_OF_STUDY, REFUSALS
+from caretrace.protocol.study import EXPORT_ACTION, EXPORT_DETAIL, CohortPulled
+from caretrace.protocol.treatment import BY_TREATMENT, GROUNDS
+from node.ledger.contracts.access import (
+    STUDY_PURPOSE,
+    about_record,
+    decide_at_holder,
+    decide_for_delegate,
+    decide_for_study,
+    read_request,
+    request_by,
+    spend,
+    spent_consents,
+    standing_consents,
+    why_withheld,
+)
+from node.ledger.contracts.emergency import CASES, uncitable
+from node.ledger.contracts.entries import (
+    ACCESSES,
+    CONSENTS,
+    PEOPLE,
+    RECORDS,
+    STUDIES,
+    AccessEntry,
+    ConsentEntry,
+    Patient,
+    Practitioner,
+    RecordEntry,
+    StudyEntry,
+    present_name,
+)
+from node.ledger.contracts.policy import (
+    BECAUSE_OWN,
+    CLAIM,
+    OWN,
+    Decision,
+    RecordFacts,
+    Request,
+    decide,
+    decide_emergency,
+    difference,
+    explain,
+    has_limits,
+    provision_name,
+)
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import claim_ends_s, is_shut, load_holders, load_known, serving_members
+from node.ledger.contracts.rule import Overlay
+from node.ledger.contracts.signers import reads_as_patient, validity
+from node.ledger.views.emergency import list_cases
+from node.ledger.views.rendering import show_ground, show_id, show_time_ms
+
+# --- Past requests ----------------------------------------------------------------------------------------------------
+# Attack: somebody repeats denied requests until they hide everything else in the patient's trail. So repeated requests
+# are one line with their number.
+
+
+ACTIONS = frozenset({"read", "serve", "emergency", "vouch", "review"})
+"""The actions in a trail that are about reading; ``serve`` appears only if it was refused."""
+SAME = ("state", "actor", "action", "record", "purpose", "consent", "study", "case", "code", "practitioner", "ground")
+"""Lines repeat each other if these fields are equal."""
+
+
+def with_export_named(line: TrailLine, patient: str | None = None) -> TrailLine:
+    """Return a line of a patient's trail; that of an export with an action of its own, as ``name_export`` does."""
+    is_export = (line.action, line.detail) == (CohortPulled.action, EXPORT_DETAIL)
+    return replace(line, action=EXPORT_ACTION, patient=patient, purpose=STUDY_PURPOSE) if is_export else line
+
+
+class Accesses:
+    """Collects the lines of a trail, oldest first, with the result of each request."""
+
+    def __init__(self, state: StateReader, time_ms: int, unreachable: Mapping[str, str], *, is_folded: bool) -> None:
+        """Judge permits at this time; ``unreachable`` returns since when a custodian has not answered, or None."""
+        self._state = state
+        self._time_ms = time_ms
+        self._unreachable = unreachable
+        self._is_folded = is_folded
+        self._lines: dict[object, AccessLine] = {}
+
+    def add(self, entry: TrailLine, also: Collection[str] = ()) -> None:
+        """Add the next line of the trail (``trail.audit``) if it is about reading, or one of ``also``."""
+        entry = with_export_named(entry)
+        # A record that is back after its erasure can be read again, so the patient sees it here too.
+        if entry.action not in ACTIONS and entry.action not in also and not entry.repeats:
+            return
+        state, why, since = self._result(entry)
+        line = AccessLine(**asdict(entry), state=state, why=why, unreachable_since=since, count=1, first=entry.time)
+        same = tuple(getattr(line, name) or None for name in SAME) if self._is_folded else len(self._lines)
+        before = self._lines.pop(same, None)
+        if before is not None:
+            line.count, line.first = before.count + 1, before.first
+        self._lines[same] = line
+
+    @property
+    def lines(self) -> list[AccessLine]:
+        """All lines, ordered by their last time."""
+        return list(self._lines.values())
+
+    def _result(self, entry: TrailLine) -> "_Result":
+        if entry.outcome != "ok":
+            return _Result("denied")
+        if entry.repeats:
+            return _Result("added-again")
+        if entry.action not in ACTIONS:
+            return _Result("done")
+        if entry.action == "emergency":
+            return _Result("opened")
+        if entry.action == "vouch":
+            return _Result("agreed")
+        if entry.verdict:
+            return _Result(entry.verdict)
+        return _Result("received" if entry.received else "served") if entry.served else self._unserved(entry)
+
+    def _unserved(self, entry: TrailLine) -> "_Result":
+        access = ACCESSES.get(self._state, IdKind.ACCESS.parse(entry.access)) if entry.access else None
+        assert access is not None, "the state has every permit"
+        return _result_of(self._state, access, self._time_ms, self._unreachable)
+
+
+class _Result(NamedTuple):
+    """The fields of an answer that say what came of a request."""
+
+    state: str
+    why: Omittable[str] = UNSET
+    unreachable_since: Omittable[str] = UNSET
+
+
+def _result_of(state: StateReader, access: AccessEntry, time_ms: int, unreachable: Mapping[str, str]) -> _Result:
+    """Return the result of a permit at this time: ``permitted``, ``not-served``, ``served`` or ``received``.
+
+    If there is none and the custodian cannot be reached, ``unreachable_since`` says so, because this node cannot know.
+    """
+    if access.served_height is not None:
+        return _Result("served" if access.received_height is None else "received")
+    record = RECORDS.get(state, access.record)
+    assert record is not None, "a permit is for a record that exists"
+    code = why_withheld(state, access, record, time_ms)
+    since = unreachable.get(present_name(record.custodian, state))
+    is_why = since is not None and since <= show_time_ms(access.until_ms)
+    return _Result("not-served" if code else "permitted", code or UNSET, since if since and is_why else UNSET)
+
+
+def show_access(state: StateReader, access: bytes, time_ms: int, unreachable: Mapping[str, str]) -> AccessPermit | None:
+    """Show one permit and its result; None if there is none."""
+    entry = ACCESSES.get(state, access)
+    if entry is None:
+        return None
+    record = RECORDS.get(state, entry.record)
+    assert record is not None, "a permit is for a record that exists"
+    result = _result_of(state, entry, time_ms, unreachable)
+    consent, ground = show_ground(entry.consent)
+    return AccessPermit(
+        access=show_id("access", access),
+        state=result.state,
+        why=result.why,
+        unreachable_since=result.unreachable_since,
+        record=show_id("record", entry.record),
+        patient=show_id("patient", record.patient),
+        custodian=record.custodian,
+        requester=show_id("requester", entry.requester),
+        member=entry.member,
+        purpose=entry.purpose,
+        consent=consent,
+        ground=ground,
+        study=show_id("study", entry.study),
+        case=show_id("case", entry.case),
+        until=show_time_ms(entry.until_ms),
+        height=entry.height,
+        served_height=entry.served_height,
+        received_height=entry.received_height,
+    )
+
+
+# --- Checks -----------------------------------------------------------------------------------------------------------
+# A check decides by the same rules as a request, and records nothing. The patient also sees why.
+
+
+BECAUSE_DELEGATED = "the patient has let them read in their place"
+_BECAUSE_CLAIM = "their hospital holds the record for a legal claim"
+_BECAUSE_OF_DELEGATE = {True: BECAUSE_DELEGATED, False: "they read for the patient, but an exclusion names them"}
+
+
+def check_consent(
+    state: StateReader,
+    requester: bytes,
+    record_id: bytes,
+    purpose: str,
+    time_s: int,
+    *,
+    action: str = "read",
+    known: RecordFacts | None = None,
+    is_for_patient: bool = False,
+) -> ReadCheck:
+    """Return whether this would be permitted now, by the same rules as a request. Nothing is recorded.
+
+    ``known`` has the details that a holder of the record uses before it releases the key. Without it, ``may_refuse``
+    names the holders of a record that the ledger would permit. ``is_for_patient``: also return the consent and the
+    provision that decide, and why. Only the patient may see that.
+    """
+    found = _decide(state, requester, record_id, purpose, time_s * 1000, known, action=action)
+    if isinstance(found, str):
+        return _checked(found)
+    decision, shown = found.decision, _checked(found.decision.code)
+    if decision.is_permitted and decision not in (OWN, CLAIM) and (known is None or known.is_partial):
+        shown.may_refuse = holders_deciding(state, record_id)
+    if is_for_patient:
+        _add_reasons(shown, state, decision, found.because())
+    return shown
+
+
+def check_reads(
+    state: StateReader,
+    requester: bytes,
+    records: Iterable[bytes],
+    purpose: str,
+    time_ms: int,
+    known: Callable[[bytes], RecordFacts | None],
+    case: bytes | None = None,
+) -> dict[bytes, str]:
+    """Return the codes of the records that would be refused if somebody requested these in order. Nothing is recorded.
+
+    Readers leave them out of their requests. Before protocol version 3, the ledger accepts no more requests for a
+    patient from somebody who was refused too often, not even permitted ones. ``case`` is an emergency to cite.
+    """
+    draft, refused = Overlay(state), dict[bytes, str]()
+    for record in records:
+        facts = known(record) if RECORDS.get(state, record) else None
+        found = _decide(draft, requester, record, purpose, time_ms, facts, case=case)
+        if isinstance(found, str) or not found.decision.is_permitted:
+            refused[record] = found if isinstance(found, str) else found.decision.code
+        else:
+            draft.apply(found.uses)
+    return refused
+
+
+class _ExplainedDecision(NamedTuple):
+    """A decision, a function that explains it to the patient, and the writes that count a use of its consent."""
+
+    decision: Decision
+    because: Callable[[], str]
+    uses: Mapping[bytes, bytes | None]
+
+
+def _decide(
+    state: StateReader,
+    requester: bytes,
+    record_id: bytes,
+    purpose: str,
+    time_ms: int,
+    known: RecordFacts | None,
+    *,
+    action: str = "read",
+    case: bytes | None = None,
+) -> _ExplainedDecision | str:
+    """Decide as the ledger and then a holder would. Return a code if the request fails before any consent counts."""
+    # The same order as in ``node.ledger.contracts.access.decide_request``, so that both give the same reason.
+    person, record, time_s = PEOPLE.get(state, requester), RECORDS.get(state, record_id), time_ms // 1000
+    if person is None:
+        return "identity.unknown"
+    if record is None:
+        return "record.not_found"
+    if purpose not in PURPOSES:
+        return "purpose.unknown"
+    holders, is_own = load_holders(state, record_id, record), reads_as_patient(state, record.patient, requester, time_s)
+    is_claim = not is_own and case is None and claim_ends_s(state, record_id, person, purpose, time_s) is not None
+    if is_claim and action == "read" and isinstance(person, Practitioner):
+        return validity(person, time_s, state) or _ExplainedDecision(CLAIM, lambda: _BECAUSE_CLAIM, {})
+    if is_shut(holders, is_own=is_own):
+        return "record.erased"
+    if not serving_members(state, holders):
+        return "record.unservable"
+    if is_own:
+        own = decide_for_delegate(state, requester, record_id, record, purpose, time_s, known)
+        because = BECAUSE_OWN if requester == record.patient else _BECAUSE_OF_DELEGATE[own.is_permitted]
+        return _ExplainedDecision(own, lambda: because, {})
+    if isinstance(person, Patient):
+        return "identity.not_practitioner"
+    if code := validity(person, time_s, state):
+        return code
+    asked = read_request(state, requester, person, record_id, record, purpose, time_s, action=action)
+    return _by_consents(state, record.patient, asked, time_ms, known, case)
+
+
+def _by_consents(
+    state: StateReader, patient: bytes, asked: Request, time_ms: int, known: RecordFacts | None, case: bytes | None
+) -> _ExplainedDecision | str:
+    assert asked.practitioner is not None, "a practitioner asks"
+    consents = standing_consents(state, patient, asked)
+    if case is None:
+        ledgers = decide(consents, asked, spent_consents(state, consents, asked))
+    else:
+        cited, categories = CASES.get(state, case), {*asked.categories, *(known.categories if known else ())}
+        if cited is None:
+            return "case.not_found"
+        if code := uncitable(cited, asked, patient, categories, time_ms):
+            return code
+        ledgers = decide_emergency(consents, asked)
+    decision = decide_at_holder(state, consents, asked, known, ledgers)
+    uses = spend(state, ledgers.consent, asked) if decision.is_permitted else {}
+    return _ExplainedDecision(decision, lambda: explain(decision, consents, asked), uses)
+
+
+def check_for_study(
+    state: StateReader,
+    requester: bytes,
+    record_id: bytes,
+    study_id: bytes,
+    time_s: int,
+    *,
+    known: RecordFacts | None = None,
+    is_for_patient: bool = False,
+) -> ReadCheck:
+    """Return whether a study's researcher could read this for the study, like ``check_consent``."""
+    person, record, study = PEOPLE.get(state, requester), RECORDS.get(state, record_id), STUDIES.get(state, study_id)
+    if record is None:
+        return _checked("record.not_found")
+    if study is None:
+        return _checked("study.not_found")
+    if study.researcher != requester or not isinstance(person, Practitioner):
+        return _checked("study.not_yours")
+    holders = load_holders(state, record_id, record)
+    if is_shut(holders, is_own=False):
+        return _checked("record.erased")
+    if not serving_members(state, holders):
+        return _checked("record.unservable")
+    if code := validity(person, time_s, state):
+        return _checked(code)
+    asked = read_request(state, requester, person, record_id, record, STUDY_PURPOSE, time_s, study=study_id)
+    code, decision = decide_for_study(state, record.patient, asked, known=known)
+    shown = _checked(code or "ok")
+    if code == "consent.denied":
+        shown.hint = LEAVE_OUT_OF_STUDY
+    if not code and (known is None or known.is_partial):
+        shown.may_refuse = holders_deciding(state, record_id)
+    if is_for_patient:
+        because = _why_for_study(state, record, study, asked.by(known) if known else asked, code, decision)
+        _add_reasons(shown, state, decision, because)
+    return shown
+
+
+def holders_deciding(state: StateReader, record_id: bytes) -> list[str]:
+    """Return the holders of a record, which check all its categories, labels and days before they release the key."""
+    record = RECORDS.get(state, record_id)
+    assert record is not None, "the caller has found the record"
+    return list(serving_members(state, load_holders(state, record_id, record)))
+
+
+def _why_for_study(
+    state: StateReader, record: RecordEntry, study: StudyEntry, asked: Request, code: str, decision: Decision
+) -> str:
+    if decision.consent is not None:
+        return explain(decision, standing_consents(state, record.patient, asked), asked)
+    if not code:
+        return "the patient takes part in the study"
+    if code == "study.not_open":
+        return "the study is not approved, has not started, or has ended"
+    if others := sorted(asked.categories - set(study.terms.categories)):
+        return f"the study is not for records of the category {', '.join(others)}"
+    return "the patient does not take part in the study, and has not granted it access"
+
+
+def _checked(code: str) -> ReadCheck:
+    if code == "ok":
+        return ReadCheck(decision="permit", code=code)
+    return ReadCheck(decision="deny", code=code, message=REFUSALS[code].words, hint=REFUSALS[code].hint)
+
+
+def _add_reasons(shown: ReadCheck, state: StateReader, decision: Decision, because: str) -> None:
+    shown.because = because
+    if decision.consent in GROUNDS:
+        shown.ground = GROUNDS[decision.consent]
+    elif decision.consent is not None:
+        entry = CONSENTS.get(state, decision.consent)
+        assert entry is not None, "the consent that decided exists"
+        shown.consent = show_id("exclusion" if entry.is_exclusion else "consent", decision.consent)
+        shown.provision = provision_name(decision.path)
+
+
+# --- Until when a practitioner may read -------------------------------------------------------------------------------
+
+
+class Treatment:
+    """One practitioner and one patient: the consents and emergencies that give access."""
+
+    def __init__(self, state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int) -> None:
+        """Use the consents and emergencies in force at this time."""
+        self._state = state
+        self._patient = patient
+        self._time_ms = time_ms
+        self._asked = request_by(
+            state,
+            did,
+            who,
+            patient,
+            action="read",
+            purpose="",
+            study=None,
+            time_s=time_ms // 1000,
+            version=version_in_force(state),
+        )
+        self._consents = standing_consents(state, patient, self._asked)
+        # The lists of consents only name hospitals, not people, and include consents that have not begun. So check each
+        # consent.
+        self._grants = [
+            entry.provision
+            for _, entry in self._consents
+            if not entry.is_exclusion
+            and difference(entry.provision, self._asked_under(entry)) not in ("period", "actor")
+            and "read" in (entry.provision.actions or ("read",))
+        ]
+        self._purposes = {purpose for grant in self._grants for purpose in grant.purposes}
+
+    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "Treatment":
+        """Return what is left without a declared treatment and older grants, and perhaps without emergencies."""
+        rest = copy(self)
+        rest._consents = [
+            (name, each)
+            for name, each in self._consents
+            if name != BY_TREATMENT and (each.is_exclusion or since_ms <= each.time_ms)
+        ]
+        rest._emergencies = self._emergencies if with_emergencies else []
+        return rest
+
+    def _asked_under(self, entry: ConsentEntry) -> Request:
+        return self._asked.of_colleague() if entry.time_ms <= self._asked.asleep_until_ms else self._asked
+
+    @cached_property
+    def _emergencies(self) -> list[set[str]]:
+        did = self._asked.practitioner
+        assert did is not None, "a practitioner treats"
+        cases = [case for case in list_cases(self._state, did, self._time_ms).cases if case.permits]
+        about, member = show_id("patient", self._patient), self._asked.member
+        return [set(case.categories) for case in cases if (case.patient, case.member) == (about, member)]
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether a consent or an open emergency gives the practitioner access to this patient."""
+        return bool(self._purposes or self._emergencies)
+
+    @property
+    def is_emergency(self) -> bool:
+        """Whether the practitioner has an open emergency about this patient."""
+        return bool(self._emergencies)
+
+    @property
+    def is_by_name(self) -> bool:
+        """Whether a consent in force names the practitioner, or a care team that they belong to."""
+        return any(map(self._is_named_in, self._grants))
+
+    def _is_named_in(self, grant: Provision) -> bool:
+        return self._asked.practitioner in grant.practitioners or any(
+            team in grant.care_teams for team in self._asked.care_teams
+        )
+
+    @cached_property
+    def purposes(self) -> list[str]:
+        """The purposes for which consents let the practitioner read something."""
+        return sorted(purpose for purpose in self._purposes if not self._is_shut_out(purpose))
+
+    def _is_shut_out(self, purpose: str) -> bool:
+        """Tell whether an exclusion forbids the practitioner everything, not only some records."""
+        exclusions = [each for each in self._consents if each[1].is_exclusion]
+        asked = replace(self._asked, purpose=purpose)
+        return any(decide(exclusions, each).reason == "excluded" for each in (asked, *asked.at_holder(None)))
+
+    @property
+    def until_s(self) -> int | None:
+        """The time at which the last of these consents ends, in seconds since 1970. None if one has no end."""
+        ends = [grant.period.end for grant in self._grants if not set(self.purposes).isdisjoint(grant.purposes)]
+        return None if None in ends else max(filter(None, ends), default=None)
+
+    def covers(self, record_id: bytes, known: RecordFacts | None = None) -> bool:
+        """Whether the practitioner may read one of the patient's records, for any purpose.
+
+        ``known`` has the details that a holder of the record checks before it releases the key.
+        """
+        asked, entry = self._about(record_id), RECORDS.get(self._state, record_id)
+        if known is None and entry is not None and (marks := marks_in(entry.tags)):
+            known = replace(load_known(self._state, record_id, entry), marks=marks)
+        categories = asked.categories if known is None else {*asked.categories, *known.categories}
+        if any(categories <= opened for opened in self._emergencies):
+            in_need = replace(asked, purpose=EMERGENCY_PURPOSE)
+            if self._is_served(in_need, known, decide_emergency(self._consents, in_need)):
+                return True
+        requests = (replace(asked, purpose=purpose) for purpose in self._purposes)
+        return any(self._is_served(each, known, decide(self._consents, each)) for each in requests)
+
+    def is_counted(self, record_id: bytes) -> bool:
+        """Whether a read of one of the patient's records may count against the limits of a consent."""
+        limited = {name for name, entry in self._consents if has_limits(entry)}
+        requests = (replace(self._about(record_id), purpose=purpose) for purpose in self._purposes)
+        return bool(limited) and any(decide(self._consents, each).consent in limited for each in requests)
+
+    def _about(self, record_id: bytes) -> Request:
+        record = RECORDS.get(self._state, record_id)
+        assert record is not None, "the caller has found the record"
+        return about_record(self._state, self._asked, record_id, record)
+
+    def _is_served(self, asked: Request, known: RecordFacts | None, ledgers: Decision) -> bool:
+        return decide_at_holder(self._state, self._consents, asked, known, ledgers).is_permitted
+
+
+def treats(state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int) -> bool:
+    """Tell whether a practitioner may read for a patient's treatment, or has lately opened an emergency about them."""
+    if not isinstance(PEOPLE.get(state, patient), Patient):
+        return False
+    if "TREAT" in Treatment(state, did, who, patient, time_ms).purposes:
+        return True
+    about = show_id("patient", patient)
+    return any(each.patient == about for each in list_cases(state, did, time_ms).cases)

@@ -1,0 +1,50 @@
+"""Summarises blocks: which calls they hold, without the people whom those concern."""
+
+from msgspec import UNSET
+
+from caretrace.answers.network import BlockSummary, CallSummary
+from caretrace.protocol.block import OUTCOME, single_outcomes
+from caretrace.protocol.codec import encode
+from caretrace.protocol.transaction import decode_transaction
+from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.trail import Viewer
+from storage.ledger import Ledger
+
+
+def summarise_block(ledger: Ledger, height: int, viewer: Viewer | None, calls_max: int) -> BlockSummary:
+    """Show a block above genesis with its first calls. Those that do not concern the viewer are only counted.
+
+    Raises:
+        HistoryError: this node does not store the block.
+    """
+    block, calls = ledger.block(height), []
+    envelopes = block.envelopes[:calls_max]
+    for index, envelope in enumerate(envelopes):
+        body, outcome = decode_transaction(envelope).body, OUTCOME.decode(block.outcomes[index])
+        is_seen = viewer is None or viewer.sees_outcome(ledger, height, index, outcome)
+        # What the members decide about their network concerns all of them.
+        if is_seen or body.method.startswith("network."):
+            codes = [each.code for each in single_outcomes(outcome)]
+            done = codes.count("ok")
+            calls.append(
+                CallSummary(
+                    transaction=outcome.id.hex() if is_seen else UNSET,
+                    method=body.method,
+                    member=body.payer,
+                    done=done,
+                    refused=len(codes) - done,
+                )
+            )
+    validators = ledger.epochs.of(block.header.epoch).validators
+    return BlockSummary(
+        height=height,
+        time=show_time_ms(block.header.time_ms),
+        signers=[validators[signer].name for signer in block.certificate.signers],
+        validators=len(validators),
+        tx_count=block.header.tx_count,
+        calls=calls,
+        hidden=len(envelopes) - len(calls),
+        header=encode(block.header).hex(),
+        result=encode(block.result).hex(),
+        certificate=encode(block.certificate).hex(),
+    )

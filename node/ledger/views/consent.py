@@ -1,0 +1,412 @@
+"""Shows consents, exclusions, care teams and requests for a consent, and tries a draft of a consent on past reads."""
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, partial
+from typing import Any, Protocol
+
+from caretrace.answers.consent import CareTeam, Consent, ConsentRequest, TriedRead
+from caretrace.protocol.access import AccessDenied, AccessPermitted
+from caretrace.protocol.block import Header, Outcome, single_outcomes
+from caretrace.protocol.consent import Exclude, Grant, Provision
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.genesis import Genesis
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import split_names_clause
+from caretrace.protocol.transaction import derived_id
+from node.formats.fhir.consent import StatedConsent, write_consent
+from node.formats.fhir.elements import Names
+from node.ledger.contracts.access import exclusions_of_grantor, read_request, spend, spent_consents, standing_consents
+from node.ledger.contracts.consent import (
+    CARE_TEAM_LISTS,
+    CARE_TEAMS,
+    REQUEST_COUNTS,
+    REQUEST_PLACES,
+    REQUESTS,
+    RequestEntry,
+)
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    PEOPLE,
+    RECORDS,
+    ConsentEntry,
+    Patient,
+    Practitioner,
+    asleep_until_ms,
+    load_validators,
+)
+from node.ledger.contracts.policy import (
+    Decision,
+    RecordFacts,
+    Request,
+    decide,
+    decide_as_holder,
+    decide_emergency,
+    explain,
+    names_nobody,
+    provision_name,
+)
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.registry import execute
+from node.ledger.contracts.rule import Call, Overlay
+from node.ledger.views.access import holders_deciding
+from node.ledger.views.delegates import ExcludedDelegate
+from node.ledger.views.rendering import (
+    LIST_LENGTH_MAX,
+    Keep,
+    chain,
+    numbered_page,
+    show_id,
+    show_provision,
+    show_time_ms,
+    show_time_s,
+)
+
+# --- Consents and care teams ------------------------------------------------------------------------------------------
+
+
+READINGS_MAX = 10_000
+_DRAFT = derived_id(bytes(32))
+
+
+class PastReads(Protocol):
+    """The parts of the ledger on which a draft is tried."""
+
+    def header(self, height: int) -> Header:
+        """Return the header of a block."""
+        ...
+
+    def outcome(self, height: int, index: int) -> Outcome:
+        """Return one outcome of a block."""
+        ...
+
+    def trail(self, subject: bytes, *, limit: int) -> Iterable[tuple[int, int]]:
+        """Return height and outcome index of everything about a subject, oldest first."""
+        ...
+
+
+def show_consent(
+    state: StateReader, consent: bytes, time_s: int, viewer: ExcludedDelegate | None = None
+) -> Consent | None:
+    """Show a consent or an exclusion; None if there is none. ``withheld``: the ``viewer`` gets only a part of it."""
+    whole = CONSENTS.get(state, consent)
+    if whole is None:
+        return None
+    entry = viewer.redacted(whole) if viewer else whole
+    kind, paused = "exclusion" if entry.is_exclusion else "consent", paused_for(state, entry, time_s)
+    provision, named_for = (entry.provision, ()) if entry.is_exclusion else split_names_clause(entry.provision)
+    return Consent(
+        consent=show_id(kind, consent),
+        kind=kind,
+        patient=show_id("patient", entry.patient),
+        status=_consent_status(entry, time_s),
+        paused=is_paused(state, entry, paused),
+        paused_for=[show_id("practitioner", each) for each in paused],
+        emergency=entry.emergency,
+        provision=show_provision(provision),
+        with_names=[show_id("study", each) for each in named_for],
+        withheld=entry != whole,
+        uses=entry.uses,
+        records_max=entry.records_max,
+        delegate=show_id("delegate", entry.delegate),
+        delegate_excluded=bool(exclusions_of_grantor(state, entry, time_s)),
+        dated=entry.dated,
+        height=entry.height,
+        time=show_time_ms(entry.time_ms),
+        ended=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+    )
+
+
+def list_consents(
+    state: StateReader,
+    patient: bytes,
+    time_s: int,
+    limit: int = LIST_LENGTH_MAX,
+    before: bytes | None = None,
+    keep: Keep = None,
+    viewer: ExcludedDelegate | None = None,
+) -> list[Consent]:
+    """List a patient's consents and exclusions, also ended ones, the newest first; or those older than ``before``."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    found = chain(newest, lambda consent: CONSENTS.get(state, consent), limit, before, keep)
+    return [shown for consent, _ in found if (shown := show_consent(state, consent, time_s, viewer)) is not None]
+
+
+def _consent_status(entry: ConsentEntry, time_s: int) -> str:
+    period = entry.provision.period
+    if entry.ended_ms is not None:
+        return "ended" if entry.is_exclusion else "revoked"
+    if period.end is not None and time_s > period.end:
+        return "expired"
+    return "pending" if period.start is not None and time_s < period.start else "active"
+
+
+def show_as_fhir(
+    state: StateReader, consent: bytes, names: Names, time_s: int, viewer: ExcludedDelegate | None = None
+) -> dict[str, Any] | None:
+    """Show a consent or an exclusion as a FHIR R4 Consent; None if there is none.
+
+    If it has no date of its own, it gets that of its block. While it is paused for everybody, it is inactive.
+    The agreement to names is left out, so that nobody gives it unawares by importing a copy.
+    """
+    whole = CONSENTS.get(state, consent)
+    if whole is None:
+        return None
+    entry = viewer.redacted(whole) if viewer else whole
+    patient = None if entry.delegate is None else entry.patient
+    call = (
+        Exclude(entry.provision, entry.emergency, patient, entry.dated)
+        if entry.is_exclusion
+        else Grant(split_names_clause(entry.provision)[0], entry.uses, patient, entry.records_max, entry.dated)
+    )
+    paused = paused_for(state, entry, time_s)
+    is_active = entry.ended_ms is None and not is_paused(state, entry, paused)
+    stated = StatedConsent(
+        patient=entry.patient,
+        performer=entry.delegate or entry.patient,
+        call=call,
+        is_active=is_active,
+        paused_for=tuple(paused),
+        is_withheld=entry != whole,
+    )
+    moves_ms = [asleep_until_ms(state, entry.patient, each) for each in paused]
+    name = entry.kind.id(consent)
+    by_the_ledger = {
+        "resourceType": "Consent",
+        "id": name,
+        "meta": {
+            "versionId": "2" if entry.ended_ms is not None else f"1.{sum(moves_ms)}" if paused else "1",
+            "lastUpdated": show_time_ms(entry.ended_ms or max(moves_ms, default=entry.time_ms)),
+        },
+        "dateTime": show_time_ms(entry.time_ms),
+        "sourceReference": names.write_reference(name, "Consent"),
+    }
+    return by_the_ledger | write_consent(stated, names)
+
+
+def show_care_team(state: StateReader, team: bytes) -> CareTeam | None:
+    """Show the members of a care team; None if there is none."""
+    entry = CARE_TEAMS.get(state, team)
+    if entry is None:
+        return None
+    return CareTeam(
+        team=IdKind.TEAM.id(team),
+        patient=show_id("patient", entry.patient),
+        practitioners=[show_id("practitioner", each) for each in entry.practitioners],
+        changed=show_time_ms(entry.time_ms),
+    )
+
+
+def list_care_teams(state: StateReader, patient: bytes, keep: Keep = None) -> list[CareTeam]:
+    """List a patient's care teams that are not empty."""
+    teams = filter(keep, CARE_TEAM_LISTS.get(state, patient))
+    return [shown for team in teams if (shown := show_care_team(state, team)) is not None]
+
+
+def draft(state: StateReader, header: Header, genesis: Genesis, patient: bytes, arguments: Grant | Exclude) -> Overlay:
+    """Return the state after a patient's grant or exclusion, by the ledger's own rule; nothing is written.
+
+    Raises:
+        ContractError: the ledger would refuse it.
+    """
+    person = PEOPLE.get(state, patient)
+    call = Call(
+        tx_id=bytes(32),
+        signers=(patient if person is None else person.signing_key,),
+        payer="" if person is None else person.member,
+        method="consent.exclude" if isinstance(arguments, Exclude) else "consent.grant",
+        arguments=arguments,
+        height=header.height + 1,
+        time_ms=header.time_ms,
+        parameters=genesis.parameters,
+        validators=load_validators(state),
+        chain_id=genesis.chain_id,
+        version=version_in_force(state),
+    )
+    overlay = Overlay(state)
+    overlay.apply(execute(call, state).writes)
+    return overlay
+
+
+def try_draft(
+    ledger: PastReads, state: Overlay, patient: bytes, known: Callable[[bytes], RecordFacts | None]
+) -> Iterator[TriedRead]:
+    """Yield each past request of a practitioner for a patient's records, with the result of the draft alone.
+
+    The draft is tried as if it had been in force then, with the practitioner's current role. Its limits count from the
+    first request. ``known`` returns what this member knows of a record that it holds. For other records, ``may_refuse``
+    names the holders, which know more than the ledger and can be stricter. ``excluded_by`` is an exclusion in force
+    that forbids what the draft permits.
+    """
+    known = cache(known)
+    entry = CONSENTS.get(state, _DRAFT)
+    assert entry is not None, "the rule has written it"
+    for height, index in ledger.trail(patient, limit=READINGS_MAX):
+        header = ledger.header(height)
+        for outcome in single_outcomes(ledger.outcome(height, index)):
+            event = outcome.events[0]
+            if not isinstance(event, AccessPermitted | AccessDenied):
+                continue
+            if tried := _try_on(event, outcome, header, state, entry, known(event.record)):
+                yield tried
+
+
+def _try_on(
+    event: AccessPermitted | AccessDenied,
+    outcome: Outcome,
+    header: Header,
+    state: Overlay,
+    entry: ConsentEntry,
+    known: RecordFacts | None,
+) -> TriedRead | None:
+    person, record = PEOPLE.get(state, event.requester), RECORDS.get(state, event.record)
+    assert record is not None, "what was asked for is a record"
+    # Patients and their delegates need no consent.
+    if not isinstance(person, Practitioner):
+        return None
+    time_s = max(header.time_ms // 1000, entry.provision.period.start or 0)
+    asked = read_request(
+        *(state, event.requester, person, event.record, record, event.purpose, time_s),
+        study=getattr(event, "study", None),
+    )
+    consents = [(_DRAFT, entry)]
+    if event.case is None:
+        decision = decide(consents, asked, spent_consents(state, consents, asked))
+    else:
+        decision = decide_emergency(consents, asked)
+    decision, excluded_by = decide_as_holder(consents, asked, known, decision), None
+    if decision.is_permitted:
+        state.apply(spend(state, decision.consent, asked))
+        excluded_by = _excluded_by(state, record.patient, asked, known, is_emergency=event.case is not None)
+    is_partial = known is None or known.is_partial
+    return TriedRead(
+        time=show_time_ms(header.time_ms),
+        height=header.height,
+        transaction=outcome.id.hex(),
+        outcome="ok" if outcome.code == "ok" else "refused",
+        code=outcome.code,
+        actor=show_id("requester", event.requester),
+        member=event.member,
+        record=show_id("record", event.record),
+        category=record.category,
+        purpose=event.purpose,
+        decision=_word(decision),
+        provision=None if decision.consent is None else provision_name(decision.path),
+        because=_because(decision, consents, asked),
+        excluded_by=show_id("exclusion", excluded_by),
+        may_refuse=holders_deciding(state, event.record) if decision.is_permitted and is_partial else [],
+    )
+
+
+def _excluded_by(
+    state: Overlay, patient: bytes, asked: Request, known: RecordFacts | None, *, is_emergency: bool
+) -> bytes | None:
+    """Return the exclusion in force that forbids this, whatever is granted; None if there is none."""
+    exclusions = [each for each in standing_consents(state, patient, asked) if each[1].is_exclusion]
+    deciding = decide_emergency if is_emergency else decide
+    decisions = (deciding(exclusions, each) for each in (asked, *asked.at_holder(known)))
+    return next((each.consent for each in decisions if each.reason == "excluded"), None)
+
+
+def _word(decision: Decision) -> str:
+    if decision.consent is None:
+        return "none"
+    return "permit" if decision.is_permitted else "deny"
+
+
+def _because(decision: Decision, consents: list[tuple[bytes, ConsentEntry]], asked: Request) -> str:
+    if decision.reason == "emergency":
+        return "an emergency needs no grant"
+    words = explain(decision, consents, asked)
+    return words.replace(IdKind.CONSENT.id(_DRAFT), "the draft").replace(IdKind.EXCLUSION.id(_DRAFT), "the draft")
+
+
+# --- Consents that are paused -----------------------------------------------------------------------------------------
+# A consent does not follow a practitioner to another hospital until the patient agrees.
+
+
+def paused_for(state: StateReader, entry: ConsentEntry, time_s: int) -> list[bytes]:
+    """Return the people whom a consent names but does not permit now, because they have changed hospital."""
+    end_s = entry.provision.period.end
+    if entry.ended_ms is not None or (end_s is not None and time_s > end_s) or version_in_force(state) < 3:
+        return []
+    permitted = dict.fromkeys(_permitted(state, entry.provision, is_grant=not entry.is_exclusion))
+    return [each for each in permitted if entry.time_ms <= asleep_until_ms(state, entry.patient, each)]
+
+
+def is_paused(state: StateReader, entry: ConsentEntry, paused: list[bytes]) -> bool:
+    """Tell whether a consent decides nothing now: it is only for the ``paused`` people, and denies nothing."""
+    root = entry.provision
+    if not paused or root.members or root.roles or root.studies or names_nobody(root):
+        return False
+    return _only_permits(root) and set(_named(state, root)) <= set(paused)
+
+
+def _only_permits(provision: Provision) -> bool:
+    return provision.effect == "permit" and all(map(_only_permits, provision.provisions))
+
+
+def _permitted(state: StateReader, provision: Provision, *, is_grant: bool) -> Iterator[bytes]:
+    """Yield the people whom a provision, or one inside it, permits by name or as members of a care team."""
+    # A grant can name people in a denial, and then permit them something as an exception.
+    has_exception = any(inner.effect == "permit" and names_nobody(inner) for inner in provision.provisions)
+    if provision.effect == "permit" or (is_grant and has_exception):
+        yield from _named(state, provision)
+    for inner in provision.provisions:
+        yield from _permitted(state, inner, is_grant=is_grant)
+
+
+def _named(state: StateReader, provision: Provision) -> Iterator[bytes]:
+    yield from provision.practitioners
+    for team in provision.care_teams:
+        yield from entry.practitioners if (entry := CARE_TEAMS.get(state, team)) else ()
+
+
+# --- Requests for a consent -------------------------------------------------------------------------------------------
+
+
+def show_request(state: StateReader, request: bytes, time_ms: int) -> ConsentRequest | None:
+    """Show a request as of a given time; None if there is none.
+
+    Its status is ``open`` until the patient has ``granted`` or ``declined`` it, or it has ``expired``.
+    """
+    entry = REQUESTS.get(state, request)
+    return None if entry is None else _shown_request(request, entry, time_ms)
+
+
+def _shown_request(request: bytes, entry: RequestEntry, time_ms: int) -> ConsentRequest:
+    return ConsentRequest(
+        request=show_id("request", request),
+        status=_request_status(entry, time_ms),
+        patient=show_id("patient", entry.patient),
+        practitioner=show_id("practitioner", entry.practitioner),
+        member=entry.member,
+        purpose=entry.purpose,
+        categories=list(entry.categories),
+        until=show_time_s(entry.until_s),
+        time=show_time_ms(entry.time_ms),
+        ends=show_time_ms(entry.ends_ms),
+        answered=None if entry.answered_ms is None else show_time_ms(entry.answered_ms),
+        answered_by=None if entry.answered_ms is None else show_id("patient", entry.delegate or entry.patient),
+        consent=show_id("consent", entry.consent),
+        height=entry.height,
+        transaction=entry.transaction.hex(),
+    )
+
+
+def _request_status(entry: RequestEntry, time_ms: int) -> str:
+    if entry.answered_ms is not None:
+        return "declined" if entry.consent is None else "granted"
+    return "open" if time_ms <= entry.ends_ms else "expired"
+
+
+def list_requests(
+    state: StateReader, person: bytes, time_ms: int, *, before: int | None, limit: int, is_open: bool, keep: Keep = None
+) -> tuple[list[ConsentRequest], int | None]:
+    """List the requests to a patient, or those by a practitioner, the newest first.
+
+    Returns them with the ``before`` of the next page, None after the last. ``is_open``: only those without an answer
+    that can still be answered.
+    """
+    tables, show = (REQUEST_COUNTS, REQUEST_PLACES), partial(show_request, state, time_ms=time_ms)
+    return numbered_page(state, person, tables, show, before=before, limit=limit, is_open=is_open, keep=keep)

@@ -1,0 +1,77 @@
+"""Shows emergencies: who opened them and why, until when, and the result of their review."""
+
+from caretrace.answers.emergency import Emergency, EmergencyPage
+from caretrace.protocol.declaring import StateReader
+from node.ledger.contracts.emergency import (
+    CASE_COUNTS,
+    CASE_PLACES,
+    CASES,
+    UNJUSTIFIED,
+    EmergencyEntry,
+    permits,
+    restores_trust,
+    reviewers_of,
+)
+from node.ledger.contracts.treatment import has_others_treating
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, Keep, numbered_page, show_id, show_time_ms
+
+
+def show_case(state: StateReader, case: bytes, time_ms: int) -> Emergency | None:
+    """Show an emergency at this time; None if there is none. Before its review, its status is ``open``."""
+    entry = CASES.get(state, case)
+    return None if entry is None else _shown(state, case, entry, time_ms)
+
+
+def _shown(state: StateReader, case: bytes, entry: EmergencyEntry, time_ms: int) -> Emergency:
+    has_consequences = has_others_treating(state, entry.member)
+    return Emergency(
+        case=show_id("case", case),
+        status=entry.verdict or "open",
+        patient=show_id("patient", entry.patient),
+        practitioner=show_id("practitioner", entry.practitioner),
+        member=entry.member,
+        second=show_id("second", entry.second),
+        reason=entry.reason,
+        categories=list(entry.categories),
+        time=show_time_ms(entry.time_ms),
+        until=show_time_ms(entry.until_ms),
+        permits=permits(entry, time_ms),
+        review_by=show_time_ms(entry.review_by_ms),
+        overdue=entry.verdict is None and time_ms > entry.review_by_ms,
+        reviewers=[] if entry.verdict else list(reviewers_of(entry, state)),
+        reviewer=entry.reviewer,
+        reviewed=None if entry.reviewed_ms is None else show_time_ms(entry.reviewed_ms),
+        verdict_has_consequences=has_consequences and entry.verdict is None,
+        justified_restores_trust=has_consequences and entry.verdict is None and restores_trust(entry, state),
+        practitioner_needs_second=has_consequences and UNJUSTIFIED.get(state, entry.practitioner) is not None,
+        height=entry.height,
+        transaction=entry.transaction.hex(),
+    )
+
+
+def list_cases(
+    state: StateReader,
+    subject: bytes,
+    time_ms: int,
+    *,
+    before: int | None = None,
+    limit: int = PAGE_LENGTH_MAX,
+    is_open: bool = False,
+    keep: Keep = None,
+) -> EmergencyPage:
+    """List the emergencies about a person, or of a member by its organisation key, the newest first.
+
+    ``before`` is the ``next`` of the previous page, which is None after the last one. ``is_open``: only those without a
+    review.
+    """
+
+    def show(case: bytes) -> Emergency | None:
+        entry = CASES.get(state, case)
+        assert entry is not None, "what is listed exists"
+        return None if is_open and entry.verdict else _shown(state, case, entry, time_ms)
+
+    tables = (CASE_COUNTS, CASE_PLACES)
+    cases, following = numbered_page(
+        state, subject, tables, show, before=before, limit=limit, is_open=is_open, keep=keep
+    )
+    return EmergencyPage(cases=cases, next=following)

@@ -1,0 +1,519 @@
+"""Shows patients and practitioners: their enrolment, delegates and key recoveries, and changes of their hospital.
+
+It also lists the patients of a practitioner or a delegate. ``NamedPeople`` is the index in memory that finds them.
+"""
+
+import sys
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import TypeVar
+
+import trio
+from msgspec import ValidationError
+from msgspec.msgpack import Decoder
+
+from caretrace.answers.people import (
+    Delegation,
+    MovedPractitioner,
+    PendingRecovery,
+    Person,
+    PractitionersPatient,
+    Recovery,
+    RecoveryProgress,
+    RepresentedPatient,
+    Succession,
+)
+from caretrace.protocol.access import AccessDenied, AccessPermitted, ReadsDecided, RecordsListed
+from caretrace.protocol.codec import encode
+from caretrace.protocol.consent import AnswerRequest, ChangeCareTeam, ConsentRequested, Grant
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened
+from caretrace.protocol.members import Succeed
+from caretrace.protocol.people import AppointGuardian, Delegate
+from caretrace.protocol.transaction import Transaction
+from node.ledger.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS
+from node.ledger.contracts.entries import (
+    ARRIVAL_COUNTS,
+    ARRIVALS,
+    CONSENTS,
+    CUSTODIANS,
+    FOR_MEMBER,
+    MEMBER_NAMES,
+    MOVES,
+    NEWEST_PRACTITIONERS,
+    PEOPLE,
+    PROPOSAL_LIST,
+    PROPOSALS,
+    SUCCESSORS,
+    ConsentEntry,
+    Patient,
+    Practitioner,
+    all_names,
+    present_name,
+    successors_of,
+)
+from node.ledger.contracts.people import RECOVERY_WAIT_MS, is_delegate
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.signers import (
+    DELEGATES,
+    DELEGATIONS,
+    GUARDIANS,
+    KEPT_KEYS,
+    RECOVERIES,
+    RECOVERY_LIFETIME_MS,
+    RecoveryCase,
+    is_asleep,
+    is_unclaimed,
+    load_speaker,
+    may_act,
+    pending_recoveries,
+    validity,
+)
+from node.ledger.views.access import Treatment
+from node.ledger.views.consent import list_requests, paused_for
+from node.ledger.views.emergency import list_cases
+from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, chain, show_id, show_time_ms, show_time_s
+from storage.ledger import Ledger
+
+# --- People, their delegates and their keys ---------------------------------------------------------------------------
+
+
+def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
+    """Show the person with this DID, and whether their enrolment is valid now; None if there is none.
+
+    A later key of the person, written as a DID, finds them too, because it signs their calls.
+    """
+    speaker = load_speaker(state, did)
+    if speaker is None:
+        return None
+    did, person = speaker
+    shown = Person(
+        did=show_id("patient", did),
+        kind="patient",
+        member=person.member,
+        present_member=present_name(person.member, state),
+        signing_key=person.signing_key.hex(),
+        sealing_key=person.sealing_key.hex(),
+    )
+    if isinstance(person, Patient):
+        shown.custodians = list(dict.fromkeys(present_name(name, state) for name in CUSTODIANS.get(state, did)))
+        shown.successions = _show_successions(state, did, person, time_s)
+        shown.delegates = [
+            found for each in DELEGATES.get(state, did) if (found := _delegation(state, did, each, time_s))
+        ]
+        shown.recovery, shown.unclaimed = _recovery(state, did, time_s), is_unclaimed(state, did)
+        return shown
+    shown.kind, shown.role, shown.kept_by_member = "practitioner", person.role, KEPT_KEYS.get(state, did)
+    shown.valid_from, shown.valid_until = show_time_s(person.valid_from_s), show_time_s(person.valid_until_s)
+    shown.revoked = None if person.revoked_ms is None else show_time_ms(person.revoked_ms)
+    shown.status = (validity(person, time_s, state) or "identity.valid").partition(".")[2]
+    return shown
+
+
+def _delegation(state: StateReader, patient: bytes, delegate: bytes, time_s: int) -> Delegation | None:
+    """Show what somebody may do for a patient now, until when, and who attested a guardian; None if they may not."""
+    entry = DELEGATIONS.get(state, patient, delegate)
+    # A practitioner whose enrolment was revoked can no longer act for a patient.
+    if entry is None or not may_act(state, patient, delegate, entry.scopes[0], time_s):
+        return None
+    attested_by = list(dict.fromkeys(GUARDIANS.get(state, patient, delegate)))
+    return Delegation(
+        delegate=show_id("delegate", delegate),
+        scopes=list(entry.scopes),
+        until=show_time_s(entry.until_s),
+        attested_by=attested_by,
+    )
+
+
+def _recovery(state: StateReader, patient: bytes, time_s: int) -> Recovery | None:
+    """Show who may recover a patient's key, and pending recoveries."""
+    entry = RECOVERIES.get(state, patient)
+    if entry is None:
+        return None
+    hospitals = {present_name(person.member, state) for each in entry.parties if (person := PEOPLE.get(state, each))}
+    return Recovery(
+        parties=[show_id("party", party) for party in entry.parties],
+        shared_hospital=hospitals.pop() if len(hospitals) == 1 else None,
+        under_way=[_recovery_case(case) for case in pending_recoveries(entry, time_s * 1000)],
+    )
+
+
+def _recovery_case(case: RecoveryCase) -> PendingRecovery:
+    finishes_ms = None if case.confirmed_ms is None else case.confirmed_ms + RECOVERY_WAIT_MS
+    return PendingRecovery(
+        new_key=case.signing_key.hex(),
+        started_by=show_id("party", case.first),
+        confirmed_by=show_id("party", case.second),
+        finishes=None if finishes_ms is None else show_time_ms(finishes_ms),
+        ends=show_time_ms(case.started_ms + RECOVERY_LIFETIME_MS),
+    )
+
+
+def show_new_key(state: StateReader, patient: bytes, signing_key: bytes, time_ms: int) -> RecoveryProgress:
+    """Show how many people have confirmed a new key of a patient, and when it can replace the lost one."""
+    entry = RECOVERIES.get(state, patient)
+    case = next((case for case in pending_recoveries(entry, time_ms) if case.signing_key == signing_key), None)
+    if case is None:
+        return RecoveryProgress(possible=bool(entry and entry.parties), people=0, finishes=None, ends=None)
+    shown, people = _recovery_case(case), 1 if case.second is None else 2
+    return RecoveryProgress(possible=True, people=people, finishes=shown.finishes, ends=shown.ends)
+
+
+def list_practitioners(
+    state: StateReader, member: str, time_s: int, limit: int = LIST_LENGTH_MAX, before: bytes | None = None
+) -> list[Person]:
+    """List a member's practitioners, the newest first, or those enrolled before ``before``."""
+    listed = (show_person(state, did, time_s) for did, _ in _enrolled(state, member, limit, before))
+    return [shown for shown in listed if shown is not None]
+
+
+def count_ending(state: StateReader, member: str, time_s: int, within_s: int) -> int:
+    """Count a member's practitioners whose enrolment is valid now and ends soon.
+
+    People whose key the hospital keeps are not counted, because logging in renews their enrolment.
+    """
+    return sum(
+        each.revoked_ms is None and time_s <= each.valid_until_s < time_s + within_s and not KEPT_KEYS.get(state, did)
+        for did, each in _enrolled(state, member, sys.maxsize)
+    )
+
+
+def _enrolled(
+    state: StateReader, member: str, limit: int, before: bytes | None = None
+) -> Iterator[tuple[bytes, Practitioner]]:
+    def load(did: bytes) -> Practitioner | None:
+        person = PEOPLE.get(state, did)
+        assert not isinstance(person, Patient), "the chain holds practitioners only"
+        return person
+
+    def is_here(did: bytes) -> bool:
+        return (person := load(did)) is not None and person.member in names
+
+    # The people of predecessors follow the member's own.
+    names, last = all_names(member, state), None if before is None else load(before)
+    if any(ARRIVAL_COUNTS.get(state, name) for name in names):
+        dids = list(dict.fromkeys(did for name in names for did in _ever_enrolled(state, name, load)))
+        rest = dids if before is None else dids[dids.index(before) + 1 :]
+        return islice(((did, person) for did in rest if is_here(did) and (person := load(did))), limit)
+    first = names.index(last.member) if last and last.member in names else 0
+    chains = (
+        chain(NEWEST_PRACTITIONERS.get(state, name), load, limit, before if name == names[first] else None, is_here)
+        for name in names[first:]
+    )
+    return islice((each for people in chains for each in people), limit)
+
+
+def _ever_enrolled(state: StateReader, member: str, load: Callable[[bytes], Practitioner | None]) -> Iterator[bytes]:
+    """Yield who came to a member from another one, and then its own chain. People stay in their first chain."""
+    numbers = reversed(range(ARRIVAL_COUNTS.get(state, member)))
+    yield from filter(None, (ARRIVALS.get(state, number, member) for number in numbers))
+    yield from (did for did, _ in chain(NEWEST_PRACTITIONERS.get(state, member), load, sys.maxsize))
+
+
+# --- Moves ------------------------------------------------------------------------------------------------------------
+
+
+def show_moved(state: StateReader, did: bytes, time_s: int) -> list[MovedPractitioner]:
+    """List who waits for a patient's yes, with the consents and the scopes of a delegation that sleep.
+
+    This reads all of the patient's consents, unless no practitioner has ever come to a current member.
+    """
+    patient = PEOPLE.get(state, did)
+    if not isinstance(patient, Patient) or version_in_force(state) < 3 or not _has_anybody_moved(state):
+        return []
+    waiting: dict[bytes, list[str]] = {}
+    consent = patient.newest_consent
+    while consent is not None:
+        entry = CONSENTS.get(state, consent)
+        assert entry is not None, "a patient's list leads to consents that exist"
+        for practitioner in paused_for(state, entry, time_s):
+            waiting.setdefault(practitioner, []).append(entry.kind.id(consent))
+        consent = entry.previous
+    scopes = {
+        delegate: delegation.scopes
+        for delegate in DELEGATES.get(state, did)
+        if is_delegate(state, did, delegate, time_s)
+        and (delegation := DELEGATIONS.get(state, did, delegate))
+        and is_asleep(state, did, delegate, delegation)
+    }
+    return [
+        MovedPractitioner(
+            practitioner=show_id("practitioner", each),
+            before=move.before,
+            member=person.member,
+            time=show_time_ms(move.time_ms),
+            consents=waiting.get(each, []),
+            scopes=list(scopes.get(each, ())),
+        )
+        for each in dict.fromkeys((*waiting, *scopes))
+        if (move := MOVES.get(state, each))
+        and isinstance(person := PEOPLE.get(state, each), Practitioner)
+        and not validity(person, time_s, state)
+    ]
+
+
+def _has_anybody_moved(state: StateReader) -> bool:
+    return any(ARRIVAL_COUNTS.get(state, name) for each in MEMBER_NAMES.get(state) for name in all_names(each, state))
+
+
+# --- Successions ------------------------------------------------------------------------------------------------------
+
+
+def _show_successions(state: StateReader, did: bytes, patient: Patient, time_s: int) -> list[Succession]:
+    """List the successions of a patient's own hospital and of those with their records, the oldest first."""
+    named = (patient.member, *CUSTODIANS.get(state, did))
+    hospitals = {each for name in named for each in (name, *successors_of(name, state))}
+    done = [(entry.time_ms, name, entry.member, "done") for name in hospitals if (entry := SUCCESSORS.get(state, name))]
+    return [
+        Succession(
+            member=member,
+            successor=successor,
+            status=status,
+            time=show_time_ms(time_ms),
+            excluded=(
+                any(
+                    line.is_exclusion and (line.end_s is None or time_s <= line.end_s)
+                    for line in FOR_MEMBER.get(state, did, successor)
+                )
+            ),
+        )
+        for time_ms, member, successor, status in sorted([*done, *_proposed(state, hospitals, time_s)])
+    ]
+
+
+def _proposed(state: StateReader, hospitals: set[str], time_s: int) -> Iterator[tuple[int, str, str, str]]:
+    for proposal in PROPOSAL_LIST.get(state).open:
+        entry = PROPOSALS.get(state, proposal)
+        assert entry is not None, "every listed proposal exists"
+        change = entry.change
+        if isinstance(change, Succeed) and change.name in hospitals and time_s * 1000 <= entry.until_ms:
+            yield entry.until_ms, change.name, change.successor, "proposed"
+
+
+# --- The patients of a practitioner or a delegate ---------------------------------------------------------------------
+# Attack: with a consent for everybody at a hospital, each practitioner there could list patients whom they never met.
+# So the list has only patients who named the practitioner, and those whose records the practitioner requested.
+
+P = TypeVar("P", PractitionersPatient, RepresentedPatient)
+
+RECENT_MAX = 20
+RECENT_MS = 30 * 24 * 3600 * 1000
+PLACES_READ_MAX = 2000
+_DEALINGS = (
+    AccessPermitted,
+    AccessDenied,
+    ReadsDecided,
+    RecordsListed,
+    ConsentRequested,
+    EmergencyOpened,
+    EmergencyDenied,
+)
+
+
+def page_of_patients(
+    patients: Sequence[bytes], after: bytes, limit: int, show: Callable[[bytes], P | None]
+) -> tuple[list[P], str | None]:
+    """Return the patients after ``after`` for whom ``show`` returns something, in the given order, and ``next``."""
+    shown: list[P] = []
+    for patient in patients[bisect_right(patients, after) :]:
+        if len(shown) == limit:
+            return shown, shown[-1].patient
+        found = show(patient)
+        if found is not None:
+            shown.append(found)
+    return shown, None
+
+
+def show_named(
+    state: StateReader, did: bytes, who: Practitioner, patient: bytes, time_ms: int
+) -> PractitionersPatient | None:
+    """Show until when a patient's consents let a practitioner read.
+
+    Return None unless one of them names the practitioner.
+    """
+    treatment = Treatment(state, did, who, patient, time_ms)
+    return _shown(state, patient, treatment) if treatment.is_by_name and treatment.purposes else None
+
+
+def list_recent(ledger: Ledger, did: bytes, who: Practitioner) -> list[PractitionersPatient]:
+    """List the patients whose records a practitioner requested in the last 30 days, the newest first.
+
+    The list has at most 20 patients, and only uses blocks that are stored here.
+    """
+    state, time_ms = ledger.state, ledger.head.header.time_ms
+    cases = list_cases(state, did, time_ms).cases
+    emergencies = {case.patient: case.until for case in cases if case.permits}
+    recent = []
+    for patient, last_ms in islice(_dealt_with(ledger, did, time_ms - RECENT_MS), RECENT_MAX):
+        shown = _shown(state, patient, Treatment(state, did, who, patient, time_ms))
+        shown.last, shown.emergency_until = show_time_ms(last_ms), emergencies.get(shown.patient)
+        recent.append(shown)
+    return recent
+
+
+def _shown(state: StateReader, patient: bytes, treatment: Treatment) -> PractitionersPatient:
+    until_s = treatment.until_s
+    return PractitionersPatient(
+        patient=show_id("patient", patient),
+        member=_hospital(state, patient),
+        let_in=bool(treatment.purposes),
+        purposes=treatment.purposes,
+        until=None if until_s is None else show_time_s(until_s),
+    )
+
+
+def _hospital(state: StateReader, patient: bytes) -> str:
+    person = PEOPLE.get(state, patient)
+    assert isinstance(person, Patient), "only patients let others in"
+    return person.member
+
+
+def _dealt_with(ledger: Ledger, did: bytes, from_ms: int) -> Iterator[tuple[bytes, int]]:
+    """Yield each patient whose records a practitioner requested, with the time of the last request.
+
+    The newest comes first.
+    """
+    state, time_s = ledger.state, ledger.head.header.time_ms // 1000
+    heights = range(ledger.history_from, ledger.head.header.height + 1)
+    start = heights.start + bisect_left(heights, from_ms, key=lambda height: ledger.header(height).time_ms)
+    found: set[bytes] = set()
+    places = list(ledger.trail(did, from_height=start))
+    for height, index in reversed(places[-PLACES_READ_MAX:]):
+        event = ledger.outcome(height, index).events[0]
+        # Leave out reads for studies, because these are not the practitioner's patients. People for whom somebody acts
+        # have their own list.
+        if not isinstance(event, _DEALINGS) or getattr(event, "study", None) or event.patient in found:
+            continue
+        found.add(event.patient)
+        if not may_act(state, event.patient, did, "read", time_s):
+            yield event.patient, ledger.header(height).time_ms
+
+
+def show_represented(state: StateReader, patient: bytes, delegate: bytes, time_ms: int) -> RepresentedPatient | None:
+    """Show what somebody may do for a patient now, and how many requests wait for their answer; None if nothing."""
+    shown = _delegation(state, patient, delegate, time_ms // 1000)
+    if shown is None:
+        return None
+    may_answer = "consent" in shown.scopes
+    waiting, _ = list_requests(state, patient, time_ms, before=None, limit=PAGE_LENGTH_MAX, is_open=True)
+    return RepresentedPatient(
+        patient=show_id("patient", patient),
+        member=_hospital(state, patient),
+        scopes=shown.scopes,
+        until=shown.until,
+        attested_by=shown.attested_by,
+        requests=len(waiting) if may_answer else 0,
+    )
+
+
+# --- The index for these lists: the patients who have named a person --------------------------------------------------
+# The state can only be read by exact keys, which begin with the patient. So this index in memory says which patients to
+# look up. The state then decides what is still valid.
+
+VALUES_PER_TURN = 500
+_TAG_END = 9
+_PATIENT = encode(Patient(member="", signing_key=b"", sealing_key=b"", newest_consent=None, newest_record=None))[
+    :_TAG_END
+]
+_decode_patient = Decoder(Patient).decode
+_CONSENT = bytes([0x90 + len(ConsentEntry.__struct_fields__), 0xC4, 32])  # An array that begins with 32 bytes.
+_decode_consent = Decoder(ConsentEntry).decode
+
+
+def all_patients(ledger: Ledger) -> Iterator[tuple[bytes, Patient]]:
+    """Yield the DID and the entry of every patient. This needs no blocks, but reads the whole state."""
+    state = ledger.state
+    for value in state.values():
+        if value.startswith(_PATIENT):
+            speaker = load_speaker(state, _decode_patient(value).signing_key)
+            assert speaker is not None, "a registered patient has a signing key"
+            did, patient = speaker
+            assert isinstance(patient, Patient), "a key belongs to one person"
+            yield did, patient
+
+
+class NamedPeople:
+    """Knows for each person the patients who have named them: in a consent, in a care team, or as their delegate.
+
+    It reads the state once, and then each block.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        """Start empty. The state is read at the first request, because many nodes never get one."""
+        self._ledger = ledger
+        self._patients: dict[bytes, set[bytes]] = {}
+        self._preparing = trio.Lock()
+        self._is_prepared = False
+
+    def on_block(self, transactions: Iterable[Transaction]) -> None:
+        """Add the people whom a committed block names. Calls that were refused do no harm here."""
+        if not self._is_prepared and not self._preparing.locked():
+            return  # The first request will find them in the state.
+        for transaction in transactions:
+            patient, people = _named_by(transaction.arguments)
+            if people:
+                speaker = load_speaker(self._ledger.state, patient or transaction.body.signers[0])
+                if speaker is not None and isinstance(speaker[1], Patient):
+                    self._add(speaker[0], people)
+
+    async def _prepare(self) -> None:
+        """Read from the state who was named. A million entries take some seconds, during which other tasks run."""
+        async with self._preparing:
+            if not self._is_prepared:
+                turns = self._read_state()
+                while await trio.to_thread.run_sync(next, turns, None):
+                    pass
+                self._is_prepared = True
+
+    async def patients_of(self, did: bytes) -> list[bytes]:
+        """Return the patients who have named a person, in order. Some may have revoked this since."""
+        await self._prepare()
+        return sorted(self._patients.get(did, ()))
+
+    def _read_state(self) -> Iterator[bool]:
+        state, keys = self._ledger.state, list[bytes]()
+        for number, value in enumerate(state.values(), start=1):
+            if value.startswith(_PATIENT):
+                keys.append(_decode_patient(value).signing_key)
+            elif value.startswith(_CONSENT):
+                with suppress(ValidationError):  # Permits begin in the same way.
+                    consent = _decode_consent(value)
+                    if consent.ended_ms is None and not consent.is_exclusion:
+                        self._add(consent.patient, consent.provision.practitioners)
+            if number % VALUES_PER_TURN == 0:
+                yield True
+        for number, key in enumerate(keys, start=1):
+            speaker = load_speaker(state, key)
+            assert speaker is not None, "a registered patient has a signing key"
+            self._add(speaker[0], self._named_in_state(speaker[0]))
+            if number % VALUES_PER_TURN == 0:
+                yield True
+
+    def _named_in_state(self, did: bytes) -> Iterator[bytes]:
+        state = self._ledger.state
+        for team in CARE_TEAM_LISTS.get(state, did):
+            entry = CARE_TEAMS.get(state, team)
+            yield from () if entry is None else entry.practitioners
+        yield from DELEGATES.get(state, did)
+
+    def _add(self, patient: bytes, people: Iterable[bytes]) -> None:
+        for did in people:
+            self._patients.setdefault(did, set()).add(patient)
+
+
+def _named_by(arguments: object) -> tuple[bytes | None, tuple[bytes, ...]]:
+    """Return the people whom a call names, and the patient if that is not the signer."""
+    match arguments:
+        case Grant() | AnswerRequest(grant=Grant()):
+            grant = arguments if isinstance(arguments, Grant) else arguments.grant
+            assert grant is not None, "it matched"
+            return grant.patient, grant.provision.practitioners
+        case ChangeCareTeam():
+            return arguments.patient, arguments.joining
+        case Delegate():
+            return None, (arguments.delegate,)
+        case AppointGuardian():
+            return arguments.patient, (arguments.delegate,)
+    return None, ()

@@ -1,0 +1,99 @@
+"""Shows products: whether a pack is genuine, and the state of lots, holdings and quarantines.
+
+None of these views says who holds goods, because the ledger does not know.
+"""
+
+from typing import NamedTuple
+
+from caretrace.answers.product import (
+    LotStatus,
+    PrefixHolder,
+    ProductRights,
+    QuarantinedPacks,
+)
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.members import upgrade_of
+from caretrace.protocol.product import unit_id
+from caretrace.protocol.product_state import (
+    COMPANY_PREFIXES,
+    LOTS,
+    QUARANTINES,
+    REGULATORS,
+    SERIES,
+    UNITS,
+    judge,
+    unit_count,
+)
+from node.ledger.views.rendering import show_id, show_time_ms, show_time_s
+
+
+class UnitVerdict(NamedTuple):
+    """Whether a commissioned unit may be used, and its lot."""
+
+    verdict: str
+    reason: str | None
+    lot: str
+    expiry: str
+    maker: str
+
+
+def show_verdict(state: StateReader, series_id: bytes, number: int, time_s: int) -> UnitVerdict:
+    """Show whether a commissioned unit may be used, and its lot."""
+    series = SERIES.get(state, series_id)
+    assert series is not None, "what is looked up was commissioned"
+    lot = LOTS.get(state, series.lot)
+    assert lot is not None, "every series is of a lot"
+    judged = judge(lot, series, number, UNITS.get(state, unit_id(series_id, number)), time_s)
+    return UnitVerdict(
+        verdict=judged.verdict, reason=judged.reason, lot=lot.lot, expiry=show_time_s(lot.expiry_s), maker=lot.member
+    )
+
+
+def show_lot(state: StateReader, lot: bytes) -> LotStatus | None:
+    """Show a lot. Return None if no unit of it was commissioned."""
+    entry = LOTS.get(state, lot)
+    if entry is None:
+        return None
+    return LotStatus(
+        gtin=entry.gtin,
+        lot=entry.lot,
+        maker=entry.member,
+        expiry=show_time_s(entry.expiry_s),
+        recalled=entry.level is not None,
+        level=entry.level,
+        recaller=entry.recaller,
+        recalled_at=None if entry.recalled_ms is None else show_time_ms(entry.recalled_ms),
+    )
+
+
+def show_quarantine(state: StateReader, quarantine: bytes, time_ms: int) -> QuarantinedPacks | None:
+    """Show a quarantine, and whether its decision is overdue. Return None if there is no such quarantine."""
+    entry = QUARANTINES.get(state, quarantine)
+    if entry is None:
+        return None
+    series = SERIES.get(state, entry.series)
+    assert series is not None, "units in quarantine were commissioned"
+    lot = LOTS.get(state, series.lot)
+    assert lot is not None, "every series is of a lot"
+    return QuarantinedPacks(
+        quarantine=show_id("quarantine", quarantine),
+        status=entry.finding or ("overdue" if time_ms > entry.due_ms else "open"),
+        reason=entry.reason,
+        member=entry.member,
+        gtin=lot.gtin,
+        lot=lot.lot,
+        maker=lot.member,
+        units=unit_count(entry.runs),
+        time=show_time_ms(entry.time_ms),
+        due=show_time_ms(entry.due_ms),
+        resolver=entry.resolver,
+        resolved=None if entry.resolved_ms is None else show_time_ms(entry.resolved_ms),
+    )
+
+
+def show_rights(state: StateReader) -> ProductRights:
+    """Show which member makes products under which company prefix, and which members are regulators."""
+    # Some prefixes stand for protocol upgrades, not for companies.
+    companies = [each for each in COMPANY_PREFIXES.get(state) if upgrade_of(each.prefix) is None]
+    prefixes = [PrefixHolder(prefix=each.prefix, member=each.member) for each in companies]
+    return ProductRights(prefixes=prefixes, regulators=list(REGULATORS.get(state)))

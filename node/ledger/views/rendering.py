@@ -1,0 +1,241 @@
+"""What all views use: writes ids, times, provisions and events for people, and reads lists in the state in pages."""
+
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any, Protocol, TypeVar, overload
+
+import msgspec
+from msgspec import UNSET
+
+from caretrace.answers import consent as answers
+from caretrace.answers import events
+from caretrace.answers.fields import Omittable
+from caretrace.keys.did import encode_did
+from caretrace.protocol.block import Event, Outcome, Refused, RefusedFor
+from caretrace.protocol.consent import Period, Provision
+from caretrace.protocol.declaring import StateReader, Table
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.refusals import explain
+from caretrace.protocol.treatment import GROUNDS
+from node.ledger.contracts.entries import (
+    MEMBER_KEYS,
+    MEMBERS,
+    PREDECESSORS,
+    ConsentEntry,
+    Practitioner,
+    ProposalEntry,
+    RecordEntry,
+)
+from node.ledger.contracts.members import EvidenceEntry
+from node.ledger.contracts.policy import show_day
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_LAST_S = 253_402_300_799
+_THINGS = {thing.field: thing for thing in IdKind} | {"amends": IdKind.RECORD, "repeats": IdKind.RECORD}
+_PEOPLE = frozenset(
+    {"patient", "practitioner", "requester", "person", "delegate", "by", "party", "researcher", "board", "second"}
+)
+_LISTED = {
+    "patients": "patient",
+    "joined": "study",
+    "left": "study",
+    "joining": "practitioner",
+    "leaving": "practitioner",
+    "sources": "holding",
+}
+_NESTED = frozenset({"participants", "permitted", "refused", "reads"})
+
+
+def show_time_ms(time_ms: int) -> str:
+    """Write a time in milliseconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
+    moment = _EPOCH + timedelta(milliseconds=min(time_ms, _LAST_S * 1000))
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def show_time_s(time_s: int) -> str:
+    """Write a time in seconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
+    moment = _EPOCH + timedelta(seconds=min(time_s, _LAST_S))
+    return moment.isoformat().replace("+00:00", "Z")
+
+
+@overload
+def show_id(kind: str, raw: bytes) -> str: ...
+@overload
+def show_id(kind: str, raw: bytes | None) -> str | None: ...
+def show_id(kind: str, raw: bytes | None) -> str | None:
+    """Write an identifier: a DID for a person, a typed id for anything that the ledger created."""
+    if raw is None:
+        return None
+    return encode_did(raw) if kind in _PEOPLE else _THINGS[kind].id(raw)
+
+
+def show_ground(consent: bytes | None) -> tuple[str | None, Omittable[str]]:
+    """Show the consent that a permit names, and the ground that it names instead."""
+    return (None, GROUNDS[consent]) if consent in GROUNDS else (show_id("consent", consent), UNSET)
+
+
+def _show_period(period: Period) -> answers.Period:
+    """Show a period of block time; an open end is None."""
+    return answers.Period(
+        start=None if period.start is None else show_time_s(period.start),
+        end=None if period.end is None else show_time_s(period.end),
+    )
+
+
+def show_provision(provision: Provision) -> answers.Provision:
+    """Show a provision and those in it; an empty list means no restriction."""
+    return answers.Provision(
+        effect=provision.effect,
+        period=_show_period(provision.period),
+        practitioners=[encode_did(practitioner) for practitioner in provision.practitioners],
+        members=list(provision.members),
+        roles=list(provision.roles),
+        care_teams=[IdKind.TEAM.id(team) for team in provision.care_teams],
+        studies=[IdKind.STUDY.id(study) for study in provision.studies],
+        actions=list(provision.actions),
+        purposes=list(provision.purposes),
+        categories=list(provision.categories),
+        tags=[tag.hex() for tag in provision.tags],
+        records=[IdKind.RECORD.id(record) for record in provision.records],
+        days=answers.Days(start=show_day(provision.days.start), end=show_day(provision.days.end)),
+        provisions=[show_provision(child) for child in provision.provisions],
+    )
+
+
+def show_events(outcome: Outcome) -> list[events.Event]:
+    """Show an outcome's events: the kind of each, then its fields. Names of times lose their unit.
+
+    A refusal has the same form for every protocol version.
+    """
+    return [msgspec.convert(_refusal(outcome, event) or _shown(event), events.Event) for event in outcome.events]
+
+
+def _refusal(outcome: Outcome, event: Event) -> dict[str, Any]:
+    if not isinstance(event, Refused | RefusedFor):
+        return {}
+    field, detail = explain(outcome)
+    data = {"data": dict(event.data)} if isinstance(event, RefusedFor) else {}
+    return {"kind": "refused", "field": field, "detail": detail, **data}
+
+
+def _shown(event: Event) -> dict[str, Any]:
+    return {"kind": str(event.__struct_config__.tag), **_fields(event)}
+
+
+def _fields(struct: msgspec.Struct) -> dict[str, Any]:
+    shown: dict[str, Any] = {}
+    for name in struct.__struct_fields__:
+        value = getattr(struct, name)
+        if name == "consent":
+            consent, ground = show_ground(value)
+            shown |= {"consent": consent} | ({"ground": ground} if ground else {})
+        elif name in _PEOPLE or name in _THINGS:
+            shown[name] = show_id(name, value)
+        elif name.endswith("_ms"):
+            shown[name.removesuffix("_ms")] = show_time_ms(value)
+        elif name.endswith("_s"):
+            shown[name.removesuffix("_s")] = show_time_s(value)
+        elif isinstance(value, bytes):
+            shown[name] = value.hex()
+        elif name in _LISTED:
+            shown[name] = [show_id(_LISTED[name], each) for each in value]
+        elif name == "officers":
+            shown[name] = [key.hex() for key in value]
+        elif name in _NESTED:
+            shown[name] = [_fields(each) for each in value]
+        else:
+            shown[name] = value
+    return shown
+
+
+# --- Lists in the state -----------------------------------------------------------------------------------------------
+# A list is a chain, where each entry names the one before it, or it is numbered. Both are read the newest first.
+
+
+LIST_LENGTH_MAX = 1000
+PAGE_LENGTH_MAX = 100
+PLACES_READ_MAX = 1000
+T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EvidenceEntry, ProposalEntry)
+
+
+class _WithStatus(Protocol):
+    status: str
+
+
+S = TypeVar("S", bound=_WithStatus)
+Keep = Callable[[bytes], bool] | None
+"""Tells by its id whether a list shows an entry. None shows all."""
+
+
+def chain(
+    newest: bytes | None, load: Callable[[bytes], T | None], limit: int, before: bytes | None = None, keep: Keep = None
+) -> Iterator[tuple[bytes, T]]:
+    """Yield the entries of a list in the state, with their ids, the newest first and at most ``limit``.
+
+    With ``before``, the id of an entry, only older ones.
+    """
+    if before is not None:
+        last = load(before)
+        assert last is not None, "a page begins after an entry that exists"
+        newest = last.previous
+    while limit > 0 and newest is not None:
+        entry = load(newest)
+        assert entry is not None, "a chain leads to entries that exist"
+        if keep is None or keep(newest):
+            limit -= 1
+            yield newest, entry
+        newest = entry.previous
+
+
+def _with_inherited(
+    state: StateReader, subject: bytes, counts: Table[int, int, bytes], places: Table[bytes, None, bytes, int]
+) -> tuple[int, Callable[[int], bytes]]:
+    """Return the length of a subject's numbered list, and a function that loads an id by its number.
+
+    A member's list, by its organisation key, begins with the lists of its predecessors, which no longer grow.
+    """
+    owner = MEMBER_KEYS.get(state, subject)
+    former = (MEMBERS.get(state, name) for name in (PREDECESSORS.get(state, owner.member) if owner else ()))
+    lengths = {each: counts.get(state, each) for each in (*(one.organisation_key for one in former if one), subject)}
+
+    def load(number: int) -> bytes:
+        for each, length in lengths.items():
+            if number < length and (found := places.get(state, each, number)):
+                return found
+            number -= length
+        raise AssertionError("the lists have as many entries as their counts say")
+
+    return sum(lengths.values()), load
+
+
+def numbered_page(
+    state: StateReader,
+    subject: bytes,
+    tables: tuple[Table[int, int, bytes], Table[bytes, None, bytes, int]],
+    show: Callable[[bytes], S | None],
+    *,
+    before: int | None,
+    limit: int,
+    is_open: bool,
+    keep: Keep = None,
+) -> tuple[list[S], int | None]:
+    """Show a page of a subject's numbered list, and return the ``before`` of the next page; None after the last.
+
+    ``tables`` have its length and its ids. ``is_open``: only entries with the status ``open``. Entries for which
+    ``show`` returns None are skipped.
+    """
+    count, load = _with_inherited(state, subject, *tables)
+    if keep is not None:
+        # Only the kept entries have numbers, so that the number of a page does not count hidden ones.
+        kept = list(filter(keep, map(load, range(count))))
+        count, load = len(kept), kept.__getitem__
+    number = count if before is None else min(before, count)
+    last = max(0, number - PLACES_READ_MAX)
+    # Hospitals that have merged may both have an entry in their lists.
+    listed: dict[bytes, S] = {}
+    while number > last and len(listed) < limit:
+        number -= 1
+        shown = show(raw := load(number))
+        if shown is not None and (shown.status == "open" or not is_open):
+            listed[raw] = shown
+    return list(listed.values()), number or None

@@ -1,0 +1,203 @@
+"""Shows studies, a patient's research rule and studies, and the lines of a trail about them.
+
+Numbers of participants are shown only from the network's minimum on. A member can still count them in its copy of the
+ledger, as docs/spec/contracts.md explains. ``node.hospital.research.encrypted_rules`` shows sealed rules.
+"""
+
+from caretrace.answers.study import (
+    EnrolmentProgress,
+    Participation,
+    PatientResearch,
+    ResearchRule,
+    Study,
+    StudyPage,
+    StudyPlan,
+    StudyResult,
+    StudyResultPage,
+)
+from caretrace.answers.trail import ResearchTerms, TrailLine
+from caretrace.protocol.block import Event
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.study import EXPORT_DETAIL, TERMS, CohortPulled, ResearchRuleSet, StudyEnrolled, show_term
+from node.ledger.contracts.entries import STUDIES, StudyEntry
+from node.ledger.contracts.study import (
+    COUNTS,
+    ENROLLING,
+    ETHICS_BOARDS,
+    NEWEST_STUDY,
+    OPEN_STUDIES,
+    PARTICIPANTS,
+    RESEARCH_RULES,
+    RESULTS,
+    SEALED_RESULT_COUNTS,
+    SEALED_RESULTS,
+    is_open,
+    plan_of,
+    sealed_rules_by_member,
+    takes_part,
+)
+from node.ledger.contracts.study_export import EXPORTED_COUNTS
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, show_id, show_time_ms, show_time_s
+
+
+def show_study(state: StateReader, study: bytes, time_s: int, count_min: int) -> Study | None:
+    """Show the newest version of a study, and the progress of its enrolment; None if there is none."""
+    entry = STUDIES.get(state, study)
+    return None if entry is None else _shown(state, study, entry, time_s, count_min)
+
+
+def _shown(state: StateReader, study: bytes, entry: StudyEntry, time_s: int, count_min: int) -> Study:
+    terms, plan = entry.terms, plan_of(state, study, entry)
+    sealed = sum(each.count for each in COUNTS.get(state, study) if each.version == entry.version)
+    is_shown = entry.participants + sealed >= count_min
+    left = next(((line.page, line.pages) for line in ENROLLING.get(state).work if line.study == study), None)
+    return Study(
+        study=show_id("study", study),
+        status=_status(entry, time_s),
+        researcher=show_id("researcher", entry.researcher),
+        member=entry.member,
+        version=entry.version,
+        protocol=terms.protocol.hex(),
+        plan=StudyPlan(include=[list(each) for each in plan.include], dates=plan.dates, names=plan.names),
+        permission=show_term(terms.permission),
+        terms=[TERMS[term][1] for term in (terms.permission, *terms.modifiers)],
+        diseases=list(terms.diseases),
+        modifiers=[show_term(term) for term in terms.modifiers],
+        categories=list(terms.categories),
+        start=show_time_s(terms.start_s),
+        end=show_time_s(terms.end_s),
+        board=show_id("board", entry.board),
+        approved=None if entry.approved_ms is None else show_time_ms(entry.approved_ms),
+        stopped=None if entry.stopped_ms is None else show_time_ms(entry.stopped_ms),
+        participants=entry.participants + sealed if is_shown else None,
+        participants_below=None if is_shown else count_min,
+        participants_estimated=bool(sealed_rules_by_member(state)),
+        exported=EXPORTED_COUNTS.get(state, study, entry.version),
+        enrolling=None if left is None else EnrolmentProgress(pages_done=left[0], pages=left[1]),
+        height=entry.height,
+        time=show_time_ms(entry.time_ms),
+    )
+
+
+def _status(entry: StudyEntry, time_s: int) -> str:
+    if entry.stopped_ms is not None:
+        return "stopped"
+    if time_s > entry.terms.end_s:
+        return "over"
+    if entry.approved_ms is None:
+        return "registered"
+    return "approved" if time_s < entry.terms.start_s else "open"
+
+
+def list_studies(
+    state: StateReader, time_s: int, count_min: int, before: bytes | None = None, limit: int = PAGE_LENGTH_MAX
+) -> StudyPage:
+    """List studies, the newest first, or those older than ``before``; ``next`` is None on the last page."""
+    found = NEWEST_STUDY.get(state) if before is None else _entry(state, before).previous
+    shown: list[Study] = []
+    while found is not None and len(shown) < limit:
+        entry = _entry(state, found)
+        shown.append(_shown(state, found, entry, time_s, count_min))
+        found = entry.previous
+    return StudyPage(studies=shown, next=None if found is None else shown[-1].study)
+
+
+def _entry(state: StateReader, study: bytes) -> StudyEntry:
+    entry = STUDIES.get(state, study)
+    assert entry is not None, "a chain leads to what stands"
+    return entry
+
+
+def list_boards(state: StateReader) -> list[str]:
+    """List the appointed ethics boards, by DID."""
+    return [show_id("board", board) for board in ETHICS_BOARDS.get(state)]
+
+
+def show_research_of(state: StateReader, patient: bytes, time_s: int) -> PatientResearch:
+    """Show a patient's research rule, and the open studies that the patient takes part in, with the reasons."""
+    entry = RESEARCH_RULES.get(state, patient)
+    rule = None
+    if entry is not None:
+        stated = entry.rule
+        rule = ResearchRule(
+            status="set" if entry.ended_ms is None else "ended",
+            permission=show_term(stated.permission),
+            diseases=list(stated.diseases),
+            modifiers=[show_term(term) for term in stated.modifiers],
+            categories=list(stated.categories),
+            members=list(stated.members),
+            researchers=[show_id("researcher", researcher) for researcher in stated.researchers],
+            studies=[show_id("study", study) for study in stated.studies],
+            until=None if stated.until_s is None else show_time_s(stated.until_s),
+            time=show_time_ms(entry.time_ms),
+            ended=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+        )
+    studies = [
+        show_participation(state, line.study, patient)
+        for line in OPEN_STUDIES.get(state)
+        if is_open(_entry(state, line.study), time_s)
+        and takes_part(state, line.study, _entry(state, line.study), patient)
+    ]
+    return PatientResearch(patient=show_id("patient", patient), rule=rule, studies=[each for each in studies if each])
+
+
+def show_participation(state: StateReader, study: bytes, patient: bytes) -> Participation | None:
+    """Show a patient's part in a study, also a past one, and returned results; None if there never was one."""
+    entry = PARTICIPANTS.get(state, study, patient)
+    if entry is None:
+        return None
+    takes = takes_part(state, study, _entry(state, study), patient)
+    return Participation(
+        study=show_id("study", study),
+        patient=show_id("patient", patient),
+        takes_part=takes,
+        version=entry.version or None,
+        reason=_reason(entry.permission, entry.modifiers) if entry.version else None,
+        time=show_time_ms(entry.time_ms),
+        ending=entry.ending if entry.ending or takes else "new-version",
+        ended=None if entry.ended_ms is None else show_time_ms(entry.ended_ms),
+        results=show_results(state, study, patient),
+    )
+
+
+def show_results(state: StateReader, study: bytes, patient: bytes) -> StudyResult | None:
+    """Show the last result that a study returned to a patient by name; None if there is none."""
+    results = RESULTS.get(state, study, patient)
+    if results is None:
+        return None
+    return StudyResult(sha256=results.digest.hex(), pointer=results.pointer.hex(), time=show_time_ms(results.time_ms))
+
+
+def list_sealed_results(state: StateReader, study: bytes, before: int | None) -> StudyResultPage:
+    """List a page of the results that a study returned without names, the newest first."""
+    count = SEALED_RESULT_COUNTS.get(state, study)
+    end = count if before is None else min(before, count)
+    start = max(0, end - PAGE_LENGTH_MAX)
+    entries = filter(None, (SEALED_RESULTS.get(state, study, number) for number in reversed(range(start, end))))
+    shown = [
+        StudyResult(sha256=each.digest.hex(), pointer=pointer.hex(), time=show_time_ms(each.time_ms))
+        for each in entries
+        for pointer in each.pointers
+    ]
+    return StudyResultPage(results=shown, next=start or None)
+
+
+def _reason(permission: str, modifiers: tuple[str, ...]) -> ResearchTerms:
+    return ResearchTerms(permission=show_term(permission), modifiers=[show_term(term) for term in modifiers])
+
+
+def add_research(line: TrailLine, event: Event, subject: bytes) -> None:
+    """Add the study to a line of a trail, and why its subject was enrolled, without other patients."""
+    if (study := getattr(event, "study", None)) is not None:
+        line.study = show_id("study", study)
+    if isinstance(event, StudyEnrolled):
+        line.version = event.version
+        if own := next((each for each in event.participants if each.patient == subject), None):
+            line.reason = _reason(own.permission, own.modifiers)
+    if isinstance(event, CohortPulled) and event.is_export:
+        line.detail = EXPORT_DETAIL
+    if isinstance(event, ResearchRuleSet):
+        line.reason = _reason(event.permission, event.modifiers)
+        line.joined = [show_id("study", each) for each in event.joined]
+    if (left := getattr(event, "left", None)) is not None:
+        line.left = [show_id("study", each) for each in left]

@@ -1,0 +1,611 @@
+"""Shows transactions and trails: of a person, a record or the network, as far as they concern the viewer."""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from heapq import merge
+from itertools import takewhile
+from typing import Any, NamedTuple, Protocol
+
+from msgspec import UNSET
+
+from caretrace.answers import ledger as answers
+from caretrace.answers.record import MemberRemoval
+from caretrace.answers.trail import TrailLine
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.protocol.access import AccessDeniedOften, AccessPermitted, AccessReceived, AccessServed, RecordsListed
+from caretrace.protocol.block import OUTCOME, Event, Header, Outcome, single_outcomes
+from caretrace.protocol.consent import ConsentRequested, ConsentRevoked, ExclusionEnded, Provision, RequestEvent
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened, EmergencyReviewed, EmergencyVouched
+from caretrace.protocol.erasure_certificate import HOLDERS
+from caretrace.protocol.members import EquivocationProven, MemberChanged
+from caretrace.protocol.people import (
+    DelegationMade,
+    GuardianAppointed,
+    KeyRotated,
+    PatientMoved,
+    PatientRegistered,
+    PractitionerFollowed,
+)
+from caretrace.protocol.record import (
+    CopyTakenBack,
+    ErasureRequested,
+    LabelsReleased,
+    RecordAddedAgain,
+    RecordAmended,
+    RecordRetained,
+)
+from caretrace.protocol.refusals import explain, hint_of_call
+from caretrace.protocol.study import StudyEnrolled
+from caretrace.protocol.trail import HEADS_SINCE, concerned
+from caretrace.protocol.transaction import Transaction, decode_transaction
+from caretrace.protocol.treatment import TreatmentDeclared
+from node.ledger.contracts.consent import CARE_TEAMS, REQUESTS
+from node.ledger.contracts.emergency import CASES, reviewers_of
+from node.ledger.contracts.entries import (
+    ACCESSES,
+    CONSENTS,
+    CUSTODIANS,
+    MEMBER_KEYS,
+    MOVES,
+    PEOPLE,
+    RECORDS,
+    STUDIES,
+    Patient,
+    all_names,
+    former_hospitals,
+    load_member,
+)
+from node.ledger.contracts.people import CLAIMS
+from node.ledger.contracts.signers import DELEGATES, is_unclaimed, load_signing_keys, load_speaker, may_act
+from node.ledger.views.rendering import show_events, show_ground, show_id, show_time_ms, show_time_s
+from node.ledger.views.study import add_research
+
+# --- Transactions and trails ------------------------------------------------------------------------------------------
+# A reading is one line: who requested it, and whether the record was served after the permit. A permit that was not
+# served is shown as permitted, not served.
+
+
+class _Block(Protocol):
+    @property
+    def envelopes(self) -> tuple[bytes, ...]:
+        """The block's transactions, in order."""
+        ...
+
+
+class LedgerReader(Protocol):
+    """The parts of the ledger from which trails are read."""
+
+    @property
+    def state(self) -> StateReader:
+        """The state after the head."""
+        ...
+
+    @property
+    def history_from(self) -> int:
+        """The lowest stored block; 1 if all are stored."""
+        ...
+
+    def check_history(self) -> None:
+        """Raise ``HistoryError`` unless all blocks are stored."""
+        ...
+
+    def header(self, height: int) -> Header:
+        """Return the header of a block."""
+        ...
+
+    def block(self, height: int) -> _Block:
+        """Return a block."""
+        ...
+
+    def outcome(self, height: int, index: int) -> Outcome:
+        """Return one outcome of a block."""
+        ...
+
+    def outcomes(self, height: int) -> tuple[bytes, ...]:
+        """Return a block's encoded outcomes, in the order of execution."""
+        ...
+
+    def locate(self, tx_id: bytes) -> tuple[int, int] | None:
+        """Return height and index of a transaction, or None."""
+        ...
+
+    def trail(self, subject: bytes, *, from_height: int = 0) -> Iterable[tuple[int, int]]:
+        """Return height and outcome index of everything about a subject, oldest first."""
+        ...
+
+
+def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction | None:
+    """Show a transaction's block and outcome; None if no block contains it."""
+    place = ledger.locate(tx_id)
+    if place is None:
+        return None
+    height, index = place
+    outcome = ledger.outcome(height, index)
+    shown = answers.Transaction(
+        transaction=tx_id.hex(),
+        height=height,
+        index=index,
+        status=outcome.code,
+        time=show_time_ms(ledger.header(height).time_ms),
+        method=_transaction(ledger, height, index).body.method,
+        events=show_events(outcome),
+    )
+    if outcome.code != "ok":
+        shown.message, shown.hint = explain(outcome)[1], hint_of_call(outcome.code, shown.method)
+    return shown
+
+
+def audit(ledger: LedgerReader, subject: bytes, head_height: int, **part: Any) -> Iterator[TrailLine]:
+    """Yield the trail of a person (by DID) or a thing (by id), or the ``part`` of it that ``outcomes_of`` finds.
+
+    Fields as in docs/spec/contracts/audit.md.
+    """
+    for found in outcomes_of(ledger, subject, head_height, **part):
+        yield from show_outcome(ledger, *found, subject)
+
+
+def outcomes_of(
+    ledger: LedgerReader,
+    subject: bytes,
+    head_height: int,
+    *,
+    from_ms: int = 0,
+    until_ms: int | None = None,
+    after: int = 0,
+    is_newest_first: bool = False,
+) -> Iterator[tuple[int, int, int, Outcome]]:
+    """Yield the outcomes of a trail with height, index and time, oldest first, between two block times, inclusive.
+
+    It continues above the height ``after``, at which the previous page ended.
+    """
+    places = _trail(ledger, subject, _first_height(ledger, head_height, from_ms, after))
+    if is_newest_first:
+        last = _last_height(ledger, head_height, until_ms)
+        places = reversed([place for place in places if place[0] <= last])
+    is_patient = isinstance(PEOPLE.get(ledger.state, subject), Patient)
+    for height, index in places:
+        header = ledger.header(height)
+        if until_ms is not None and header.time_ms > until_ms:
+            return
+        outcome = ledger.outcome(height, index)
+        # Attack: a refused request cites a patient's DID as its emergency, to put a line outside the proof.
+        if not is_patient or header.version < HEADS_SINCE or subject in concerned(outcome.events, subject):
+            yield height, index, header.time_ms, outcome
+
+
+def show_removal(ledger: LedgerReader, member: str, head_height: int) -> MemberRemoval:
+    """Show when a member was removed from the network, and by which transaction."""
+    entry = load_member(ledger.state, member)
+    retired = MEMBER_KEYS.get(ledger.state, entry.node_key)
+    assert retired is not None, "the entry of a member's key stays when the member is removed"
+    start = _first_height(ledger, head_height, retired.retired_ms or 0, 0)
+    for height, index in ledger.trail(entry.organisation_key, from_height=start):
+        outcome = ledger.outcome(height, index)
+        if any(isinstance(event, MemberChanged) and not event.roles for event in outcome.events):
+            time = show_time_ms(ledger.header(height).time_ms)
+            return MemberRemoval(height=height, time=time, transaction=outcome.id.hex())
+    raise AssertionError("its organisation's trail says so")
+
+
+def _first_height(ledger: LedgerReader, head_height: int, from_ms: int, after: int) -> int:
+    """Return the lowest height above ``after`` whose block time is not before ``from_ms``.
+
+    Raises:
+        HistoryError: blocks in this period may be missing here.
+    """
+    lowest = ledger.history_from if ledger.history_from > 1 else 0
+    heights = range(lowest, head_height + 1)
+    start = lowest + bisect_left(heights, from_ms, key=lambda height: ledger.header(height).time_ms)
+    if max(start, after) == lowest:
+        ledger.check_history()
+    return max(start, after + 1)
+
+
+def _last_height(ledger: LedgerReader, head_height: int, until_ms: int | None) -> int:
+    """Return the highest height whose block time is not after ``until_ms``; None means the newest block."""
+    if until_ms is None:
+        return head_height
+    lowest = ledger.history_from if ledger.history_from > 1 else 0
+    heights = range(lowest, head_height + 1)
+    return lowest + bisect_right(heights, until_ms, key=lambda height: ledger.header(height).time_ms) - 1
+
+
+def _trail(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[int, int]]:
+    """Yield the trail of a subject. Before version 3, refusals to a person's later keys are listed under those keys."""
+    later = merge(*(ledger.trail(key, from_height=start) for key in load_signing_keys(ledger.state, subject)[:-1]))
+    older = takewhile(lambda place: ledger.header(place[0]).version < HEADS_SINCE, later)
+    yield from merge(ledger.trail(subject, from_height=start), older)
+
+
+def show_outcome(
+    ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes = b""
+) -> Iterator[TrailLine]:
+    """Yield the lines of an outcome in the trail of ``subject``, or of the whole network.
+
+    A call for several records has a line for each, and ``together`` is their number. Events that are part of another
+    line, such as a serving, have no line of their own.
+    """
+    singles = single_outcomes(outcome)
+    counts = [each.count for each in outcome.events if isinstance(each, AccessDeniedOften)]
+    for single in singles:
+        event = single.events[0]
+        if single.code == "ok" and isinstance(event, AccessServed | AccessReceived):
+            continue
+        if single is not outcome and subject and all(getattr(event, name) != subject for name in event.subjects):
+            continue
+        line = _show_entry(ledger, height, index, time_ms, single, subject)
+        if single is not outcome:
+            line.together = len(singles)
+        # Refusals come last, and only the last one states their number.
+        if counts and single is singles[-1]:
+            line.refused_so_far = counts[0]
+        yield line
+
+
+class _Act(NamedTuple):
+    """Who did what, at which member; and for which patient, if they acted for somebody else."""
+
+    actor: str
+    member: str
+    action: str
+    patient: bytes | None = None
+
+
+def _show_entry(
+    ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes
+) -> TrailLine:
+    event, is_ok = outcome.events[0], outcome.code == "ok"
+    record = getattr(event, "record", None)
+    entry = None if record is None else RECORDS.get(ledger.state, record)
+    act = _done(ledger, event, height, index) if is_ok and event.action else _tried(ledger, height, index)
+    consent, ground = show_ground(getattr(event, "consent", None))
+    line = TrailLine(
+        time=show_time_ms(time_ms),
+        height=height,
+        transaction=outcome.id.hex(),
+        actor=act.actor,
+        member=act.member,
+        action=act.action,
+        for_=show_id("patient", act.patient) or UNSET,
+        patient=show_id("patient", getattr(event, "patient", None)),
+        record=show_id("record", record),
+        category=None if entry is None else entry.category,
+        custodian=None if entry is None else entry.custodian,
+        purpose=getattr(event, "purpose", None),
+        consent=consent or show_id("exclusion", getattr(event, "exclusion", None)),
+        ground=ground,
+        outcome="ok" if is_ok else "refused",
+        code=outcome.code,
+        proposal=show_id("proposal", getattr(event, "proposal", None)) or UNSET,
+    )
+    _add_emergency(line, ledger.state, event)
+    if isinstance(event, AccessPermitted):
+        _add_serving(line, ledger, event)
+    add_research(line, event, subject)
+    _add_details(line, ledger.state, event)
+    if isinstance(event, DelegationMade | GuardianAppointed):
+        _add_delegation(line, event)
+    # These events have no field for such a signer, and older programs accept no new field in a line.
+    if isinstance(event, ErasureRequested) and (signer := _tried(ledger, line.height, index).actor) != line.actor:
+        line.detail = f"signed by the guardian {signer}"
+    elif isinstance(event, ConsentRevoked | ExclusionEnded) and PEOPLE.get(ledger.state, parse_did(line.actor)) is None:
+        line.detail = f"signed by the hospital {line.member}"
+    _add_request(line, outcome.events)
+    if not is_ok:
+        line.field, line.detail = explain(outcome)
+    return line
+
+
+def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
+    named = [who for field in event.actors if (who := getattr(event, field)) is not None]
+    actor = named[0]
+    if isinstance(actor, str):
+        return _Act(actor, actor, event.action)
+    member = getattr(event, "member", None)
+    if member is None:
+        person = PEOPLE.get(ledger.state, actor)
+        # A line names the hospital that the person had then. A hospital that ends a guardian's rule is no person.
+        has_moved = former_hospitals(ledger.state, actor) or MOVES.get(ledger.state, actor)
+        member = _transaction(ledger, height, index).body.payer if has_moved or person is None else person.member
+    if isinstance(event, AccessPermitted) and (event.consent, event.study, event.case) == (None, None, None):
+        patient = None if actor == event.patient else event.patient
+    else:
+        patient = named[1] if isinstance(named[-1], bytes) and len(named) > 1 else None
+    return _Act(encode_did(actor), member, event.action, patient)
+
+
+def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
+    """Return who made which call, if only the transaction shows it: for refusals, and for products."""
+    transaction = _transaction(ledger, height, index)
+    body, method = transaction.body, transaction.method
+    if method.by_member:
+        return _Act(body.payer, body.payer, method.action)
+    did, _ = load_speaker(ledger.state, body.signers[0]) or (body.signers[0], None)
+    return _Act(encode_did(did), body.payer, method.action)
+
+
+def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted) -> None:
+    """Add whether, when and by which transaction a permitted reading was served."""
+    access = ACCESSES.get(ledger.state, event.access)
+    assert access is not None, "the state has every permit"
+    line.access, line.until = show_id("access", event.access), show_time_ms(access.until_ms)
+    line.served = access.served_height is not None
+    if access.served_height is None:
+        return
+    line.served_transaction, line.served_time = _came_of_it(ledger, event.access, access.served_height, AccessServed)
+    line.received = access.received_height is not None
+    if (height := access.received_height) is not None:
+        line.received_transaction, line.received_time = _came_of_it(ledger, event.access, height, AccessReceived)
+
+
+def _came_of_it(ledger: LedgerReader, access: bytes, from_height: int, kind: type) -> tuple[str, str]:
+    """Return the transaction and the time of an event about an access."""
+    for height, index in ledger.trail(access, from_height=from_height):
+        outcome = ledger.outcome(height, index)
+        if outcome.code == "ok" and isinstance(single_outcomes(outcome)[0].events[0], kind):
+            return outcome.id.hex(), show_time_ms(ledger.header(height).time_ms)
+    raise AssertionError("the trail of an access has what the state says was done")
+
+
+def _add_emergency(line: TrailLine, state: StateReader, event: Event) -> None:
+    """Add the emergency of a line, if there is one, and its reason."""
+    raw: bytes | None = getattr(event, "case", None)
+    if raw is None:
+        if isinstance(event, EmergencyDenied):
+            line.emergency, line.reason = True, event.reason
+        if isinstance(event, EmergencyVouched):
+            line.practitioner, line.until = encode_did(event.practitioner), show_time_ms(event.until_ms)
+        return
+    case = CASES.get(state, raw)
+    line.emergency, line.case, line.reason = True, show_id("case", raw), None if case is None else case.reason
+    if isinstance(event, EmergencyReviewed):
+        line.verdict = event.verdict
+    if case is not None and isinstance(event, EmergencyOpened):
+        line.second, line.review_by = show_id("second", event.second) or UNSET, show_time_ms(case.review_by_ms)
+        line.reviewed = None if case.reviewed_ms is None else show_time_ms(case.reviewed_ms)
+
+
+def _add_delegation(line: TrailLine, event: DelegationMade | GuardianAppointed) -> None:
+    """Add who may now act for a patient, in what, until when, and which members attested a guardian."""
+    line.delegate, line.scopes, line.until = encode_did(event.delegate), list(event.scopes), show_time_s(event.until_s)
+    line.attested_by = [event.other_member, event.member] if isinstance(event, GuardianAppointed) else []
+
+
+def _add_request(line: TrailLine, told: tuple[Event, ...]) -> None:
+    """Add the request for a consent that was made or answered."""
+    request = next((each.request for each in told if isinstance(each, RequestEvent)), None)
+    line.request = show_id("request", request) or UNSET
+    if isinstance(event := told[0], ConsentRequested):
+        line.categories = list(event.categories)
+        line.until, line.ends = show_time_s(event.until_s), show_time_ms(event.ends_ms)
+
+
+def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
+    """Add fields that only some lines have: the earlier record, why a record is kept, who reports a listing."""
+    match event:
+        case RecordAmended():
+            before, after = (RECORDS.get(state, record) for record in (event.amends, event.record))
+            removed = {*before.tags} - {*after.tags} if before and after else ()
+            line.amends, line.labels_removed = show_id("record", event.amends), len(removed) or UNSET
+        case RecordAddedAgain():
+            line.repeats = show_id("record", event.repeats)
+        case RecordRetained():
+            line.basis, line.until = event.basis, show_time_s(event.until_s)
+        case CopyTakenBack() | LabelsReleased() | PatientMoved():
+            line.other_member = event.other_member
+        case PractitionerFollowed():
+            line.practitioner, line.other_member = encode_did(event.practitioner), event.other_member
+        case TreatmentDeclared():
+            line.reason, line.start, line.until = event.reason, show_time_s(event.start_s), show_time_s(event.end_s)
+        case PatientRegistered() if is_unclaimed(state, event.patient) or CLAIMS.get(state, event.patient):
+            line.without_key = True
+        case KeyRotated() if CLAIMS.get(state, event.person) == line.height:
+            line.without_key = True
+        case RecordsListed():
+            line.reporter = event.reporter
+        case EquivocationProven():
+            line.equivocator = event.member
+
+
+def _transaction(ledger: LedgerReader, height: int, index: int) -> Transaction:
+    return decode_transaction(ledger.block(height).envelopes[index])
+
+
+# --- Whom a line concerns ---------------------------------------------------------------------------------------------
+# Everything concerns its *parties*: the people whom it names, their hospitals, the hospitals that hold its record, and
+# those that review its emergency. A hospital's staff and programs see it only if their hospital is a party.
+
+
+Parties = Iterator[str | bytes]
+"""Hospitals by name, and people by DID."""
+
+EVERY_MEMBER = "*"
+HIDDEN = (0, None)
+"""Replaces a line that the viewer may not see. It has no height, so that no page counts it or ends at it."""
+
+# The fields of events and state entries that name parties.
+_MEMBERS = ("member", "custodian", "other_member", "reviewer", "reporter")
+_PEOPLE = (
+    *("patient", "person", "delegate", "by", "party"),
+    *("practitioner", "requester", "second", "researcher", "board"),
+)
+_GROUPS = ("practitioners", "joining", "leaving")
+_TABLES: dict[str, Any] = {"access": ACCESSES, "request": REQUESTS, "team": CARE_TEAMS}
+
+
+@dataclass(frozen=True, slots=True)
+class Viewer:
+    """Somebody who looks on behalf of a member. ``people`` are those whose keys the viewer also holds."""
+
+    member: str
+    people: frozenset[bytes] = frozenset()
+    time_s: int = 0
+
+    def sees(self, state: StateReader, kind: str, raw: bytes) -> bool:
+        """Tell whether the viewer may see a ``person`` with their whole trail, or a thing such as a ``consent``."""
+        return self._is_among(state, _parties_of(state, kind, raw))
+
+    def sees_outcome(self, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> bool:
+        """Tell whether the viewer may see every line of an outcome."""
+        singles = single_outcomes(outcome)
+        return all(self._is_among(ledger.state, _of_line(ledger, height, index, each)) for each in singles)
+
+    def _is_among(self, state: StateReader, parties: Parties) -> bool:
+        own = (*all_names(self.member, state), EVERY_MEMBER)
+        return any(party in own if isinstance(party, str) else self._acts_for(state, party) for party in parties)
+
+    def _acts_for(self, state: StateReader, did: bytes) -> bool:
+        if did in self.people:
+            return True
+        delegates = self.people.intersection(DELEGATES.get(state, did)) if self.people else ()
+        return any(may_act(state, did, each, scope, self.time_s) for each in delegates for scope in ("read", "consent"))
+
+
+def _parties_of(state: StateReader, kind: str, raw: bytes) -> Parties:
+    """Yield the parties of a person, record, consent, case, access, request or team; none if it does not exist."""
+    match kind:
+        case "person":
+            yield from _of_people(state, [raw])
+        case "record":
+            yield from _of_fields(state, RECORDS.get(state, raw))
+            holders = HOLDERS.get(state, raw)
+            yield from (each.member for each in (holders.holders if holders else ()))
+        case "consent":
+            yield from _of_consent(state, raw)
+        case "case":
+            case = CASES.get(state, raw)
+            yield from _of_fields(state, case)
+            if case is not None:
+                yield from CUSTODIANS.get(state, case.patient) if case.verdict else reviewers_of(case, state)
+        case _:
+            yield from _of_fields(state, _TABLES[kind].get(state, raw))
+
+
+def _of_people(state: StateReader, people: Iterable[bytes]) -> Parties:
+    for did in people:
+        if (person := PEOPLE.get(state, did)) is not None:
+            yield from (person.member, did)
+
+
+def _of_fields(state: StateReader, thing: object) -> Parties:
+    """Yield the parties that an event or a state entry names, and those of its record and its emergency."""
+    yield from (name for field in _MEMBERS if (name := getattr(thing, field, None)))
+    yield from _of_people(state, (did for field in _PEOPLE if (did := getattr(thing, field, None))))
+    yield from _of_people(state, (did for field in _GROUPS for did in getattr(thing, field, ())))
+    for kind in ("record", "case"):
+        if raw := getattr(thing, kind, None):
+            yield from _parties_of(state, kind, raw)
+
+
+def _of_consent(state: StateReader, consent: bytes) -> Parties:
+    entry = CONSENTS.get(state, consent)
+    if entry is None:
+        return
+    yield from _of_fields(state, entry)
+    rule = entry.provision
+    yield from _of_provision(state, rule)
+    if not rule.records:
+        yield from CUSTODIANS.get(state, entry.patient)
+    if not (entry.is_exclusion or rule.practitioners or rule.members or rule.roles or rule.care_teams or rule.studies):
+        yield EVERY_MEMBER
+
+
+def _of_provision(state: StateReader, rule: Provision) -> Parties:
+    yield from rule.members
+    yield from (role.partition("/")[0] for role in rule.roles)
+    yield from _of_people(state, rule.practitioners)
+    yield from (study.member for raw in rule.studies if (study := STUDIES.get(state, raw)))
+    for kind, named in (("team", rule.care_teams), ("record", rule.records)):
+        for raw in named:
+            yield from _parties_of(state, kind, raw)
+    for inner in rule.provisions:
+        yield from _of_provision(state, inner)
+
+
+def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> Parties:
+    state, first = ledger.state, outcome.events[0]
+    if isinstance(first, StudyEnrolled):
+        # Any node may submit this call, and it names patients of all hospitals. Each hospital finds the line in the
+        # trails of its own patients.
+        return
+    for event in outcome.events:
+        yield from _of_fields(state, event)
+    # A read also names its consent. But that does not concern the other hospitals that the consent names.
+    if not hasattr(first, "record") and (raw := getattr(first, "consent", None) or getattr(first, "exclusion", None)):
+        yield from _of_consent(state, raw)
+    if not hasattr(first, "member") and (outcome.code != "ok" or not first.action):
+        # Only the transaction says who made this call.
+        body = _transaction(ledger, height, index).body
+        yield body.payer
+        if speaker := load_speaker(state, body.signers[0]):
+            yield from _of_people(state, speaker[:1])
+
+
+def seen_parts(viewer: Viewer | None, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> list[Outcome]:
+    """Return an outcome if the viewer may see all of it. Else return its parts about the records that they may see."""
+    if viewer is None or viewer.sees_outcome(ledger, height, index, outcome):
+        return [outcome]
+    singles = single_outcomes(outcome)
+    return [each for each in singles if each is not outcome and viewer.sees_outcome(ledger, height, index, each)]
+
+
+def audit_for(
+    viewer: Viewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **part: Any
+) -> Iterator[tuple[int, TrailLine | None]]:
+    """Yield the lines of a trail with their heights, as ``audit`` finds them. Without a viewer, yield all.
+
+    Each outcome that the viewer may not see is ``HIDDEN``, so that the caller can let other tasks run. It is not
+    rendered.
+    """
+    if viewer is not None and viewer.sees(ledger.state, "person", subject):
+        viewer = None
+    for height, index, time_ms, outcome in outcomes_of(ledger, subject, head_height, **part):
+        seen = seen_parts(viewer, ledger, height, index, outcome)
+        if not seen:
+            yield HIDDEN
+        for each in seen:
+            yield from ((height, line) for line in show_outcome(ledger, height, index, time_ms, each, subject))
+
+
+# --- The trail of the network -----------------------------------------------------------------------------------------
+# The ledger has no index for this: it would cost every transaction a write, and officers look at a few days only.
+
+
+def audit_network(
+    ledger: LedgerReader,
+    head_height: int,
+    *,
+    from_ms: int = 0,
+    until_ms: int | None = None,
+    after: int = 0,
+    member: str | None = None,
+    is_newest_first: bool = False,
+    viewer: Viewer | None = None,
+) -> Iterator[tuple[int, TrailLine | None]]:
+    """Yield the height of every outcome between two block times, oldest first, with its line of the trail.
+
+    A line is None if the outcome has none of its own (a reading is one line), or is not about ``member``: its people,
+    its patients, or records that it holds. Each line also names the patient's ``sponsor``.
+
+    An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists.
+    """
+    names = set() if member is None else set(all_names(member, ledger.state))
+    heights = range(_first_height(ledger, head_height, from_ms, after), _last_height(ledger, head_height, until_ms) + 1)
+    for height in reversed(heights) if is_newest_first else heights:
+        time_ms = ledger.header(height).time_ms
+        outcomes = list(enumerate(ledger.outcomes(height)))
+        for index, encoded in reversed(outcomes) if is_newest_first else outcomes:
+            outcome = OUTCOME.decode(encoded)
+            seen = seen_parts(viewer, ledger, height, index, outcome)
+            lines = [line for part in seen for line in show_outcome(ledger, height, index, time_ms, part)]
+            if not lines:
+                yield height, None
+                continue
+            patient = getattr(outcome.events[0], "patient", None)
+            person = None if patient is None else PEOPLE.get(ledger.state, patient)
+            for line in lines:
+                line.sponsor = None if person is None else person.member
+                is_meant = member is None or not names.isdisjoint((line.member, line.custodian, line.sponsor))
+                yield height, line if is_meant else None

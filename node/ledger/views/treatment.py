@@ -1,0 +1,52 @@
+"""Shows the treatments that hospitals have declared."""
+
+from caretrace.answers.treatment import Treatment
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.treatment import DeclareTreatment
+from node.ledger.contracts.access import standing_consents
+from node.ledger.contracts.entries import MEMBER_NAMES, all_names
+from node.ledger.contracts.policy import (
+    Request,
+    difference,
+)
+from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_treatment
+from node.ledger.views.rendering import show_id, show_time_s
+
+
+def show_treatment(patient: bytes, member: str, entry: TreatmentEntry | DeclareTreatment, time_s: int) -> Treatment:
+    """Show a treatment that has not ended."""
+    return Treatment(
+        patient=show_id("patient", patient),
+        member=member,
+        status="pending" if time_s < entry.start_s else "active",
+        reason=entry.reason,
+        start=show_time_s(entry.start_s),
+        end=show_time_s(entry.end_s),
+    )
+
+
+def list_treatments(state: StateReader, patient: bytes, time_s: int, only_for: str | None) -> list[Treatment]:
+    """List a patient's treatments that have not ended. Those that an exclusion overrides altogether are ``excluded``.
+
+    With ``only_for``, list only that member's treatment, and do not tell it about exclusions.
+    """
+    shown = []
+    members = (only_for,) if only_for else MEMBER_NAMES.get(state)
+    for member in (name for each in members for name in all_names(each, state)):
+        if entry := load_treatment(state, patient, member, time_s):
+            moments = (max(time_s, entry.start_s), entry.end_s)
+            shown.append(show_treatment(patient, member, entry, time_s))
+            if not only_for and _is_excluded(state, patient, member, moments):
+                shown[-1].status = "excluded"
+    return shown
+
+
+def _is_excluded(state: StateReader, patient: bytes, member: str, moments: tuple[int, int]) -> bool:
+    """Tell whether one exclusion without exceptions forbids everybody at a member everything, at both times."""
+    first, last = (Request.of_member(member, action="read", purpose=TREATMENT_PURPOSE, time_s=each) for each in moments)
+    return any(
+        entry.is_exclusion
+        and not entry.provision.provisions
+        and not (difference(entry.provision, first) or difference(entry.provision, last))
+        for _, entry in standing_consents(state, patient, first)
+    )

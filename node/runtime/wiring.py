@@ -1,0 +1,527 @@
+"""Builds a node's parts from its home, and connects them. Nothing runs yet."""
+
+import os
+import secrets as randomness
+import shutil
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from importlib.metadata import version as version_of
+from typing import Any
+
+import trio
+from typing_extensions import override
+
+from caretrace.answers.product import RecallNotice
+from caretrace.keys.keyfile import public_key
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.epochs import ReopenedLink
+from caretrace.protocol.genesis import Genesis
+from caretrace.protocol.invite import Invite
+from caretrace.protocol.transaction import Transaction
+from caretrace.protocol.versions import NEWEST, RELEASED
+from node.config import Config, Home
+from node.hospital.access_log.checkpoints import NamePolicy, OwnLog, PatientLogs, Sealer
+from node.hospital.access_log.days import zone_name, zone_of
+from node.hospital.access_log.expiry import LogExpiry
+from node.hospital.access_log.notices import FileNotices
+from node.hospital.backup.sets import restored_file
+from node.hospital.ehr.gaps import Gaps
+from node.hospital.ehr.wiring import Source
+from node.hospital.mail.mailer import Mailer, MailStore
+from node.hospital.mail.messages import MailServer
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Custodian, PeerUnreachableError
+from node.hospital.member.peer_service import handlers_of
+from node.hospital.member.workers import CommittedBlock, Follower
+from node.hospital.messages.wiring import Messages
+from node.hospital.people.key_backups import KeyBoxes, KeyBoxStore
+from node.hospital.people.linked_charts import OtherFiles
+from node.hospital.people.links import LinkNotices
+from node.hospital.people.patient_erasure import Forgetting, PatientData
+from node.hospital.people.patient_index import (
+    LinkedFiles,
+    PatientNames,
+    PatientNumbers,
+    PatientSearch,
+    SearchNotes,
+)
+from node.hospital.people.possible_matches import Namesakes
+from node.hospital.people.protections import Protections
+from node.hospital.people.staff import Staff
+from node.hospital.people.unclaimed import Registrar
+from node.hospital.records.access import Gatekeeper, Reader
+from node.hospital.records.chart_holds import Closures
+from node.hospital.records.classification import MisfiledRecords
+from node.hospital.records.copies import Copies
+from node.hospital.records.erasure import Erasures, Retention
+from node.hospital.records.filing import FilingParts, PatientTurns
+from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.guardian_limits import GuardianLimits
+from node.hospital.records.held_records import HeldRecords, RecordLinks
+from node.hospital.records.inspection import Inspection
+from node.hospital.records.labels import LabelKeys, Labels
+from node.hospital.records.new_ids import copy_to_new_ids
+from node.hospital.records.patient_transfers import Newcomers
+from node.hospital.records.record_search import Catalogue, Listings
+from node.hospital.records.release_policy import Clearance
+from node.hospital.records.scrubbing import Sampling
+from node.hospital.records.store_maintenance import StaleKeys, StoreMigration
+from node.hospital.records.uploads import Deposits
+from node.hospital.research.loinc_map import LoincMap
+from node.hospital.research.study import Counting, Matching
+from node.hospital.research.study_records import StudyRecords
+from node.hospital.research.wiring import StudyData
+from node.hospital.services import Commits
+from node.hospital.supply_chain.epcis.capture import Capture
+from node.hospital.supply_chain.wiring import SupplyChain
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.folder import Folder
+from node.hospital.vault.mounts import mounts_of, written_folders
+from node.hospital.vault.tombstones import TombstoneFile
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.registry import is_emergency
+from node.ledger.mempool import Mempool
+from node.ledger.network.host import Network
+from node.ledger.network.peers import Carrier, Peer, RequestError, RequestRefusedError
+from node.ledger.replication.catch_up import reach_others
+from node.ledger.replication.chain import DivergedError, NewBlock
+from node.ledger.replication.peer_info import RUN_ID_BYTES, AddressBook, Presences, Program, Twins
+from node.ledger.views.access import treats
+from node.ledger.views.people import NamedPeople
+from node.proxy import proxy_of
+from node.runtime.adoptions import Adoptions
+from node.runtime.at_rest import Encryption
+from node.runtime.disk_proof import DiskProof
+from node.runtime.ledger import OpenLedger
+from node.runtime.replica import Identity, KnownMembers, Replica, present_peers, reopened_peers
+from node.runtime.supervision import MountWatch, VaultWatch, WriteWatch, despite_vault_faults
+from node.runtime.vaults import open_store, open_vault
+from node.servers.api.server import CATCHING_UP, KEYS_REPLACED
+
+BEHIND_BLOCKS_MAX = 2
+START_NUMBER_BYTES = 16
+URGENT_CALLS_MAX = 200
+
+
+def wall_ms() -> int:
+    """Return this machine's time in milliseconds since 1970. Only this package reads the clock, and passes it on."""
+    return time.time_ns() // 1_000_000
+
+
+class _Peers:
+    """Sends requests to other members for ``node.hospital.member``, and raises the errors that it expects."""
+
+    def __init__(self, network: Carrier) -> None:
+        self._network = network
+
+    async def request(self, member: str, service: str, payload: bytes, timeout_s: float) -> bytes:
+        try:
+            return await self._network.request(member, service, payload, timeout_s)
+        except RequestError as error:
+            raise PeerUnreachableError(str(error)) from None
+
+    def is_answering(self, member: str) -> bool:
+        return any(peer.is_answering for peer in self._network.statuses() if peer.name == member)
+
+
+class Parts(Replica):
+    """All parts of one node, connected: the replica, custody, and the parts that serve HTTP."""
+
+    def __init__(
+        self,
+        home: Home,
+        config: Config,
+        genesis: Genesis,
+        secrets: Mapping[str, bytes],
+        opened: OpenLedger,
+        *,
+        older_encryption: Sequence[bytes] = (),
+        invite: Invite | None = None,
+        reopening: ReopenedLink | None = None,
+    ) -> None:
+        """Connect the parts of member ``config.name``, and register their handlers. Nothing runs yet.
+
+        ``older_encryption`` are the secrets of encryption keys that were replaced. ``invite`` is the invite with which
+        the member joined, if it is no founder. ``reopening`` is the file in the home if the members are reopening a
+        stuck ledger.
+        """
+        self.config, self._invite = config, invite
+        self.node_key = public_key("node", secrets["node"])
+        self._known_members = KnownMembers(home.members_file, invite)
+        self.has_reached_others, self._may_release = trio.Event(), trio.Event()
+        encryption_key = public_key("encryption", secrets["encryption"])
+        encryption_secrets = (secrets["encryption"], *older_encryption)
+        self.custodian = Custodian(
+            config.name,
+            genesis.chain_id,
+            public_key("service", secrets["service"]),
+            encryption_key,
+            secrets["service"],
+            encryption_secrets,
+        )
+        program = Program(version_of("caretrace"), NEWEST if config.draft_protocol else RELEASED)
+        self.disk_proof, proxy = DiskProof(home.resolve(config.data)), proxy_of(home, config)
+        super().__init__(
+            Identity(config.name, secrets["node"], self.custodian.sign, wall_ms, program),
+            genesis,
+            opened,
+            Network(
+                config.name, secrets["node"], config.listen, (), proxy=proxy, before_connection=self.disk_proof.prove
+            ),
+            Mempool(config.mempool_transactions_max, config.mempool_bytes_max, self._is_emergency),
+            config.blocks_behind_max,
+            reopening,
+            config.history_days,
+        )
+        self._make_peer_services(home, secrets["node"])
+        self._make_context()
+        self._open_stores(home, encryption_key, encryption_secrets)
+        self._make_custody(home, self.data_keys)
+        self._make_names(home, self.data_keys)
+        self._make_log_services()
+        self._make_patient_services(home)
+        self._make_source(home)
+        self._make_research(home)
+        self._make_trade(home)
+        self.adoptions = Adoptions(home, self)
+        self.write_watch = WriteWatch(written_folders(home, config))
+        self._list_parts()
+
+    def _open_stores(self, home: Home, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
+        self._mounts = mounts_of(home, self.config)
+        self.mount_watch = MountWatch(self._mounts.values(), self.restart.request)
+        self.store = open_store(home, self.config)
+        self.data_keys = DataKeys(self.store, encryption_key, encryption_secrets, self._protocol_version)
+        self.own_log = OwnLog(home.own_log_folder, self.custodian, self.store)
+
+    def _make_context(self) -> None:
+        self.commits = Commits(self.opened.ledger.head.height, self.mempool.why_dropped)
+        self.mempool.on_drop(self.commits.wake)
+        self.context = MemberContext(
+            custodian=self.custodian,
+            ledger=self.opened.ledger,
+            commits=self.commits,
+            submit=self.intake.submit,
+            peers=_Peers(self.network),
+            wall_ms=wall_ms,
+            is_current=self._is_current,
+        )
+
+    def _list_parts(self) -> None:
+        """List the parts that follow the ledger, and those that answer other members."""
+        self.followers: list[Follower[Any]] = [
+            self.staff,
+            self.deposits.registrations,
+            self.erasures,
+            self.stale_keys,
+            self.migration,
+            self.catalogue.index,
+            self.sampling,
+            self.adoptions,
+            self.encryption,
+            self.forgetting,
+            self.forgetting.exchange,
+            self.key_boxes,
+            *self.mailer.followers,
+            self.messages.announcements,
+            self.messages.verdict_notices,
+            self.counting,
+            self.label_keys,
+            self.newcomers,
+            self.wholes,
+            self.closures,
+            self.link_notices,
+            self.namesakes,
+            *self.source.followers,
+            self.sealer,
+            LogExpiry(self.context, self.own_log, self.config.log_years),
+            *(() if self.trade_problem else (*self.trade.followers, self.messages.recall_notices)),
+        ]
+        for service, handler in handlers_of(
+            self.patient_logs,
+            self.copies,
+            self.gatekeeper,
+            self.guardian_limits,
+            self.catalogue,
+            self.wholes,
+            self.labels,
+            self.matching,
+            self.patient_search,
+            self.key_boxes,
+            self.staff,
+            *self.study_data.answering,
+            self.linked,
+            self.closures,
+            self.link_notices,
+            self.namesakes,
+            self.gaps,
+            *self.messages.answering,
+            self.forgetting.exchange,
+        ).items():
+            self.network.on_request(service, despite_vault_faults(handler))
+        self.chain.listen(self._on_commit)
+
+    def _make_peer_services(self, home: Home, node_secret: bytes) -> None:
+        config, genesis = self.config, self.genesis
+        self._note_members()
+        self.presences = Presences(self.votes, wall_ms, self.network, lambda: self.opened.ledger.validators.names)
+        self.twins = Twins(randomness.token_bytes(RUN_ID_BYTES), self.network, wall_ms)
+        self.address_book = AddressBook(
+            config.name, node_secret, genesis.chain_id, home.addresses_file, partial(self._stated, ""), self.network
+        )
+        self.address_book.advertise(config.advertise)
+        self.address_book.on_moved = lambda: self.network.set_peers(self.peers())
+        self.network.set_peers(self.peers())
+
+    def _protocol_version(self) -> int:
+        return version_in_force(self.opened.ledger.state)
+
+    def _is_emergency(self, transaction: Transaction) -> bool:
+        return is_emergency(transaction, self.opened.ledger.state)
+
+    def _make_custody(self, home: Home, data_keys: DataKeys) -> None:
+        name, ledger = self.config.name, self.opened.ledger
+        self.vault = vault = open_vault(home, self.config, os.environ, self.store, self.genesis.chain_id)
+        self.vault_watch = VaultWatch(vault)
+        self.held = HeldRecords(self.custodian, ledger, vault, data_keys)
+        self.inspection = Inspection(self.held, ledger, vault, home.path)
+        self.staff = Staff(self.context, Folder(home.staff_folder))
+        self.network.on_connected(self.staff.want)
+        self._make_clearance(data_keys)
+        self.gatekeeper = Gatekeeper(
+            self.context,
+            vault,
+            data_keys,
+            self.clearance,
+            self._foreseen,
+            self._may_release,
+            self.own_log.note_repeats,
+        )
+        self.label_keys = LabelKeys(self.context, data_keys)
+        self.labels = Labels(self.context, self.gatekeeper, self.label_keys)
+        self.deposits = Deposits(self.context, vault, data_keys, self.labels)
+        self.known = KnownRecords(name, ledger, data_keys, self.held, self.deposits)
+        self.misfiled = MisfiledRecords(self.custodian, ledger, self.held, data_keys, wall_ms)
+        self.reader = Reader(self.context, self.gatekeeper)
+        self.wholes = RecordLinks(self.context, data_keys)
+        self.deposits.registrations.on_new_ids = partial(copy_to_new_ids, self.known, self.wholes)
+        self.copies = Copies(self.context, self.gatekeeper, vault, data_keys, self.wholes)
+        self._make_upkeep(home, data_keys)
+        self.named = NamedPeople(ledger)
+        self.listings = Listings(self.context)
+        self.linked = LinkedFiles(self.context)
+        self.catalogue = Catalogue(self.context, self.held, self.clearance)
+
+    def _make_clearance(self, data_keys: DataKeys) -> None:
+        self.file_notices, files = FileNotices(self.context, self.own_log, self.staff), OtherFiles(data_keys)
+        self.closures = Closures(self.context, data_keys, self.file_notices.of_misfiled_reads)
+        self.link_notices = LinkNotices(self.context, data_keys, files)
+        self.protections = Protections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
+        self.clearance = Clearance(self.context, data_keys, self.closures, files, self.protections)
+        self.network.on_connected(self.closures.want)
+        self.network.on_connected(self.link_notices.on_connected)
+
+    def _make_upkeep(self, home: Home, data_keys: DataKeys) -> None:
+        context, vault = self.context, self.vault
+        retention = Retention(self.config.retain_basis, self.config.retain_years)
+        self.erasures = Erasures(context, vault, data_keys, retention, self.copies)
+        self.stale_keys = StaleKeys(context, vault, data_keys, self.erasures.rescan)
+        self.migration = StoreMigration(context, vault, data_keys)
+        self.sampling = Sampling(context, home, restored_file(home), self.held, vault, data_keys)
+        self.gatekeeper.on_failed_read = self.sampling.on_failed_read
+        self.inspection.on_findings = self.sampling.on_findings
+        self.copies.on_kept += [self.erasures.note_copy, self.sampling.on_return]
+
+    def _make_names(self, home: Home, data_keys: DataKeys) -> None:
+        self.patient_numbers = PatientNumbers(
+            data_keys, self.config.patient_number_system, self.config.patient_identifier_systems
+        )
+        self.patient_names = names = PatientNames(data_keys, self.patient_numbers, self.config.patient_number_system)
+        notes = SearchNotes(home.logins_folder, self.custodian)
+        is_on = self.config.register_without_key
+        self.registrar = Registrar(self.context, data_keys, self.patient_numbers, names, self.protections, is_on=is_on)
+        self.guardian_limits = GuardianLimits(self.context, self.held, data_keys, names, self.config.private_from_age)
+        self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
+        self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
+        files, tell = self.clearance.other_files, self.file_notices.of_namesake
+        self.namesakes = Namesakes(self.context, files, self.patient_search, tell)
+        self.network.on_connected(self.namesakes.on_connected)
+
+    def _make_source(self, home: Home) -> None:
+        self.filing = FilingParts(
+            ledger=self.opened.ledger,
+            commits=self.commits,
+            deposits=self.deposits,
+            known=self.known,
+            held=self.held,
+            misfiled=self.misfiled,
+            closures=self.closures,
+            wholes=self.wholes,
+            patient_numbers=self.patient_numbers,
+            turns=PatientTurns(),
+            wall_ms=wall_ms,
+        )
+        self.gaps = Gaps(self.context, self.data_keys)
+        self.network.on_connected(self.gaps.on_connected)
+        people = (self.patient_search, self.registrar, self.forgetting)
+        self.source: Source = Source(home, self.config, self.context, self.filing, *people, self.gaps)
+
+    def _make_log_services(self) -> None:
+        self.sealer = Sealer(self.context, self.own_log, lambda: not self.why_out_of_service())
+        policy = NamePolicy(self.config.log_names, self.config.log_names_reason)
+        zone = zone_of(zone_name(self.config.log_sources))
+        self.patient_logs = PatientLogs(self.context, self.own_log, policy, self.patient_numbers, zone)
+
+    def _make_research(self, home: Home) -> None:
+        self.matching = Matching(self.context, self.genesis.parameters)
+        self.counting = Counting(self.context, self.matching, self.genesis.parameters.study_count_min)
+        loinc_map = LoincMap(home.resolve(self.config.loinc_map) if self.config.loinc_map else None)
+        records = StudyRecords(self.context, self.held, self.clearance, self.patient_names, loinc_map)
+        self.study_data = StudyData(
+            self.context, self.gatekeeper, self.reader, records, self.matching, self.data_keys, self._foreseen
+        )
+        self.study_data.exports.copy_files = self.source.coverage.copy_for_study
+
+    def _make_patient_services(self, home: Home) -> None:
+        self.key_boxes = KeyBoxes(self.context, KeyBoxStore(home.key_boxes_file, self.store))
+        self.newcomers = Newcomers(self.context, self.data_keys, self.labels, self.key_boxes)
+        self.network.on_connected(self.key_boxes.want)
+        mail = (MailStore(home.mail_file, self.custodian, self.store), MailServer(home, self.config.mail))
+        names = self.patient_names
+        # After a restoration, mail waits like the names: its address may be a forgotten patient's.
+        waiting = replace(self.context, is_current=lambda: self._is_current() and not names.are_withheld)
+        self.mailer = Mailer(waiting, *mail, self.staff, self.metrics, self.guardian_limits)
+        limits, mailing = (self.guardian_limits, self.closures), self.mailer.subscriptions
+        self.messages = Messages(waiting, self.data_keys, *limits, mailing, self._recalls)
+        self.namesakes.send_notice = self.messages.tell_of_namesake
+        self.network.on_connected(self.messages.announcements.on_connected)
+        people = (self.patient_numbers, names, self.patient_search.notes)
+        data = PatientData(self.data_keys, *people, self.messages.forget, self.own_log.forget)
+        is_restored = restored_file(home).exists()
+        self.forgetting = Forgetting(self.context, TombstoneFile(home.path), data, is_restored=is_restored)
+        self.network.on_connected(self.forgetting.exchange.want)
+        self.registrar.tombstones_replayed = self.forgetting.replayed
+        self.protections.on_change = self.namesakes.on_found = self.forgetting.replay_soon
+        self.encryption = Encryption(self.context, home, self.own_log, self.store)
+
+    def _recalls(self) -> Sequence[RecallNotice]:
+        return self.trade.recall_work.listed()
+
+    def _make_trade(self, home: Home) -> None:
+        mount, ledger = self._mounts["trade"], self.opened.ledger
+        folder, stand_in = mount.path, home.run_folder / "trade"
+        shutil.rmtree(stand_in, ignore_errors=True)
+        self.trade_problem = "" if mount.claim() else mount.problem
+        """Why product functions are disabled: their disk was missing at the start. Empty if they are enabled."""
+        if self.trade_problem:
+            # The parts need files to start. Nobody uses the parts, and these files are not kept.
+            folder = stand_in
+        self.trade = SupplyChain(self.context, folder)
+        self.metrics.implants_recalled.set_function(self.trade.implants.count_recalled)
+        self.capture = Capture(folder / "events.db", self.trade, ledger, wall_ms)
+        for service, handler in self.trade.services.items():
+            self.network.on_request(
+                service, self._refuse_trade if self.trade_problem else despite_vault_faults(handler)
+            )
+
+    async def _refuse_trade(self, _peer: str, _payload: bytes) -> bytes:
+        raise RequestRefusedError("the disk with this member's trade is missing; ask again later")
+
+    def _foreseen(self) -> StateReader:
+        """Return the state as it will be after the urgent calls that are pending here."""
+        urgent = [transaction for transaction in self.mempool.fair(URGENT_CALLS_MAX) if transaction.method.urgent]
+        return self.chain.foresee(urgent, max(self.chain.head.header.time_ms + 1, wall_ms()))
+
+    @override
+    def start(self, nursery: trio.Nursery, new_start_number: Callable[[], bytes]) -> None:
+        """Run every part of the replica, and tasks that ask peers for their status, until the nursery is cancelled."""
+        super().start(nursery, new_start_number)
+        nursery.start_soon(self.sustain, self.presences.run)
+        nursery.start_soon(self.sustain, self.twins.run)
+        nursery.start_soon(self.sustain, self.address_book.run)
+        nursery.start_soon(self._reach_others)
+        for follower in self.followers:
+            nursery.start_soon(follower.run if follower.ends_node else partial(self.sustain, follower.run))
+
+    def _is_current(self) -> bool:
+        return self.has_reached_others.is_set() and self.catch_up.blocks_behind <= BEHIND_BLOCKS_MAX
+
+    async def _reach_others(self) -> None:
+        await reach_others(self.chain, self.network)
+        self.has_reached_others.set()
+        await self.closures.wait_for_others()
+        self._may_release.set()
+
+    def why_out_of_service(self) -> str:
+        """Return the code of the reason why this node cannot serve people now; empty if it can."""
+        is_old = self.chain.head.header.height == 0 or self.catch_up.blocks_behind > BEHIND_BLOCKS_MAX
+        if is_old and not self.has_reached_others.is_set():
+            return CATCHING_UP
+        member = MEMBERS.get(self.opened.ledger.state, self.config.name)
+        own = (self.node_key, self.custodian.service_key)
+        return KEYS_REPLACED if member is not None and (member.node_key, member.service_key) != own else ""
+
+    def validates(self) -> bool:
+        """Tell whether this node's key belongs to a current validator."""
+        return self.opened.ledger.validators.seats(self.config.name, self.node_key)
+
+    def votes(self) -> bool:
+        """Tell whether this node votes now. Otherwise it only follows."""
+        driver = self.driver
+        return self.validates() and driver.halted is None and not self.is_sealed and not driver.is_outside_view
+
+    @override
+    def peers(self) -> tuple[Peer, ...]:
+        """Return the other members.
+
+        Addresses come from the settings, else from a member's last announcement, else from the ledger.
+        """
+        reach, locate = self.config.reach, self.address_book.locate
+        return tuple(
+            replace(peer, addresses=reach[peer.name]) if peer.name in reach else locate(peer)
+            for peer in self._stated(self.config.name)
+        )
+
+    def _stated(self, name: str) -> tuple[Peer, ...]:
+        """Return all members except ``name``: from the state, unless the home knows those of a later block.
+
+        A pending reopening overrides both, so that a node that lost its ledger can find the others.
+        """
+        ledger, link = self.opened.ledger, self.reopening
+        known = self._known_members.newer_than(ledger.head.height) or present_peers(ledger, "")
+        if link is not None and link.recovery.epoch >= ledger.validators.epoch:
+            known = reopened_peers(known, link.recovery)
+        return tuple(peer for peer in known if peer.name != name)
+
+    def _note_members(self) -> None:
+        ledger = self.opened.ledger
+        self._known_members.note(ledger.head.height, present_peers(ledger, ""))
+
+    def _on_commit(self, committed: NewBlock) -> None:
+        ids = [transaction.id for transaction in committed.transactions]
+        self.commits.on_block(committed.header.height, ids)
+        block = CommittedBlock(committed.header, committed.transactions, committed.outcomes)
+        for follower in self.followers:
+            follower.on_block(block)
+        self.named.on_block(committed.transactions)
+        if committed.members_changed:
+            self._note_members()
+            self.address_book.on_members_changed()
+            self.adoptions.on_members_changed()
+        if self._invite is not None and committed.header.height == self._invite.header.height:
+            self._check_invite(committed)
+            self.network.set_peers(self.peers())
+
+    def _check_invite(self, committed: NewBlock) -> None:
+        assert self._invite is not None
+        if committed.header.digest() != self._invite.header.digest():
+            detail = f"block {committed.header.height} is not the one that the invite names: this is another chain"
+            raise DivergedError(detail)
+
+
+def new_start_number() -> bytes:
+    """Return a new random number. It identifies this start, so that the node ignores answers to an earlier one."""
+    return randomness.token_bytes(START_NUMBER_BYTES)

@@ -1,0 +1,1 @@
+"""The HTTP servers: the node's own ``api``, the FHIR ``gateway``, and the ``token_socket`` between the two."""

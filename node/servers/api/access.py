@@ -1,0 +1,357 @@
+"""The routes about accesses: reading records with a permit, and the lists of who has asked to read."""
+
+import logging
+import re
+from collections.abc import Iterable
+from typing import Annotated
+
+import msgspec
+import trio
+from fastapi import Header, Query, Request
+from starlette.responses import Response
+
+from caretrace.answers.access import (
+    AccessPage,
+    AccessPermit,
+    CustodianReach,
+    RecordKey,
+    ServedRead,
+    ServedReads,
+    StudyView,
+)
+from caretrace.answers.consent import RefusedRead
+from caretrace.operations import access as operations
+from caretrace.protocol.access import ReadsDecided
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.refusals import explain
+from caretrace.protocol.transaction import decode_transaction
+from node.hospital.member.custodian import Chunk, WithheldError
+from node.hospital.records.access import CustodianUnreachableError, OpenedRead, ReleasedKeys
+from node.hospital.services import Services, made_by
+from node.ledger.contracts.entries import CUSTODIANS, RECORDS, present_name
+from node.ledger.views.access import SAME, show_access
+from node.ledger.views.access import Accesses as Lines
+from node.ledger.views.rendering import show_id, show_time_ms
+from node.ledger.views.trail import audit_for
+from node.servers.api import authorization
+from node.servers.api.authorization import asker, not_yours
+from node.servers.api.delegates import is_hidden_thing, trail_viewer, withheld
+from node.servers.api.ledger import Transactions, all_refused
+from node.servers.api.responses import (
+    OCTETS,
+    RETRY_AFTER_S,
+    AccessId,
+    Content,
+    CutShortError,
+    ProblemError,
+    QueryDid,
+    Refusal,
+    StreamedResponse,
+    Write,
+    hint_of,
+    not_found,
+    person,
+    read_body,
+    typed,
+    words_of,
+)
+from node.servers.api.routes import (
+    OFFICER,
+    OPTIONAL,
+    PACKED,
+    Reveals,
+    filtered,
+    route,
+)
+from node.servers.api.trail import After, AskedPeriod, NameCache, named, take_turns
+
+log = logging.getLogger("caretrace.http")
+
+
+# --- Lists of accesses ------------------------------------------------------------------------------------------------
+
+Fold = Annotated[bool, Query(description="combine lines that repeat each other on this page")]
+Also = Annotated[
+    str, Query(max_length=256, description="other actions to list too, with commas: list-records,hold-record")
+]
+
+# A client that uses no pages gets all lines, as in 0.1.0. This is more than the command line of 0.1.0 can read in its
+# 32 MiB.
+LINES_MAX = 50_000
+Limit = Annotated[int, Query(ge=1, le=LINES_MAX, description="number of lines of the trail after which a page ends")]
+
+
+class Accesses:
+    """The routes about requests to read records. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+
+    @route(
+        operations.ACCESSES.name,
+        reveals=Reveals.TRAIL,
+        people=authorization.owner_of_trail,
+        offices=[OFFICER],
+        view=filtered("patient", "practitioner"),
+    )
+    async def accesses(
+        self,
+        request: Request,
+        period: AskedPeriod,
+        patient: QueryDid = "",
+        practitioner: QueryDid = "",
+        fold: Fold = True,
+        also: Also = "",
+        after: After = 0,
+        limit: Limit = LINES_MAX,
+    ) -> AccessPage:
+        """The results of all requests to read a patient's records, or of a practitioner's, by their last time.
+
+        Pages work as for trails. Lines of two pages repeat each other if all fields in ``folded_by`` are equal.
+        """
+        if bool(patient) is bool(practitioner):
+            raise ProblemError(400, "request.invalid", "name a patient or a practitioner", field="patient")
+        subject = person(patient or practitioner, "patient" if patient else "practitioner")
+        head, unreachable = self._ledger.head.header, self._unreachable()
+        lines = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
+        viewer = await trail_viewer(request, self._services, subject)
+        part = {"from_ms": period.from_ms, "until_ms": period.until_ms, "after": after}
+        count, last, following, others = 0, 0, None, also.split(",")
+        for number, (height, entry) in enumerate(audit_for(viewer, self._ledger, subject, head.height, **part)):
+            await take_turns(number)
+            if entry is None:
+                continue
+            if count >= limit and height > last:
+                following = last
+                break
+            lines.add(entry, others)
+            count, last = count + 1, height
+        state = self._ledger.state
+        custodians = [
+            CustodianReach(member=name, unreachable_since=unreachable.get(name))
+            for name in dict.fromkeys(present_name(each, state) for each in CUSTODIANS.get(state, subject))
+            if viewer is None or name == viewer.member
+        ]
+        names, folded_by = NameCache(self._services), list(SAME) if fold else []
+        for line in lines.lines:
+            names.add(line)
+        return AccessPage(
+            accesses=lines.lines, next=following, folded_by=folded_by, custodians=custodians, height=head.height
+        )
+
+    @route(operations.PERMIT.name, reveals=Reveals.TRAIL, people=authorization.parties_of_access)
+    async def access(self, request: Request, access: AccessId) -> AccessPermit:
+        """One permit and its result."""
+        if await is_hidden_thing(request, self._services, IdKind.ACCESS, typed(IdKind.ACCESS, access, "access")):
+            raise withheld()
+        raw, time_ms = typed(IdKind.ACCESS, access, "access"), self._ledger.head.header.time_ms
+        shown = show_access(self._ledger.state, raw, time_ms, self._unreachable())
+        if shown is None:
+            raise not_found("permit", "access.not_found")
+        shown.actor, shown.transaction = shown.requester, await made_by(self._services, raw, shown.height)
+        return named(self._services, shown, shown.requester, shown.member)
+
+    def _unreachable(self) -> dict[str, str]:
+        """Return the members that this node cannot reach, and since when."""
+        return {peer.name: peer.unreachable_since for peer in self._services.status().peers if peer.unreachable_since}
+
+
+# --- Reading with a permit --------------------------------------------------------------------------------------------
+
+WAIT_S = 20.0
+METHOD = "access.request/2"
+_STATUSES = {
+    "access.not_found": 404,
+    "custodian.no_trace": 502,
+    "record.damaged": 500,
+    "record.not_held": 404,
+    "vault.unreachable": 503,
+}
+_FROM = re.compile(r"\Abytes=([0-9]{1,18})-\Z")
+
+Contents = Annotated[bool, Query(description="also the ciphertexts, at most 1 MiB together")]
+Ciphertext = Annotated[Response, Content(OCTETS, "The encrypted record, or its rest after a Range header.")]
+Rest = Annotated[str, Header(alias="range", max_length=64, description="bytes=N- for what follows the first N")]
+
+
+class KeyQuestion(msgspec.Struct):
+    """``builds_view``: the researcher's program removes the names from a record by itself."""
+
+    builds_view: bool = False
+
+
+class Readings:
+    """The routes that fetch keys and contents from custodians: of one record, or of several with one permit."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._transactions = Transactions(services)
+
+    @route(
+        operations.RECORD_KEY.name,
+        reveals=Reveals.CONTENT,
+        people=authorization.reader_of_access,
+        body=OPTIONAL.of(KeyQuestion),
+    )
+    async def key(self, access: AccessId, request: Request) -> RecordKey:
+        """Have the custodian serve the access, and return the record's key, sealed to the reader.
+
+        A custodian of 0.5.0 also gives a study the key. The node passes that on only for `{"builds_view": true}`.
+        """
+        raw, asked = typed(IdKind.ACCESS, access, "access"), await read_body(request, KeyQuestion)
+        try:
+            released = await self._services.reader.fetch_key(raw, builds_view=asked.builds_view)
+        except (WithheldError, CustodianUnreachableError) as error:
+            raise reading_problem(error) from None
+        return RecordKey(
+            sealed_key=released.sealed_key.hex(),
+            served=released.served.hex(),
+            height=released.height,
+            size=released.size_bytes,
+        )
+
+    @route(operations.STUDY_VIEW.name, reveals=Reveals.CONTENT, people=authorization.reader_of_access)
+    async def view(self, access: AccessId) -> StudyView:
+        """Have the custodian serve a study's access, and return the record without names, sealed to the reader."""
+        try:
+            released = await self._services.study_data.views.fetch(typed(IdKind.ACCESS, access, "access"))
+        except (WithheldError, CustodianUnreachableError) as error:
+            raise reading_problem(error) from None
+        return StudyView(sealed=released.sealed.hex(), served=released.served.hex(), height=released.height)
+
+    @route(
+        operations.CIPHERTEXT.name,
+        reveals=Reveals.CONTENT,
+        people=authorization.reader_of_access,
+        other_statuses=[206],
+    )
+    async def content(self, access: AccessId, rest: Rest = "") -> Ciphertext | Refusal:
+        """The record's ciphertext from its custodian.
+
+        A client can start at any byte, so it need not fetch anything twice.
+        """
+        raw, reader = typed(IdKind.ACCESS, access, "access"), self._services.reader
+        asked = _FROM.match(rest)
+        start = int(asked[1]) if asked else 0
+        try:
+            first = await reader.fetch_chunk(raw, start)
+        except (WithheldError, CustodianUnreachableError) as error:
+            raise reading_problem(error) from None
+        size_bytes = first.size_bytes
+        if asked and start >= size_bytes:
+            problem = ProblemError(416, "http.range", f"it has {size_bytes} bytes").response()
+            problem.headers["content-range"] = f"bytes */{size_bytes}"
+            return problem
+
+        async def pull(write: Write) -> None:
+            chunk, offset = first, start + len(first.data)
+            while offset < size_bytes:
+                following: list[Chunk] = []
+                # Fetch the next piece while the client receives the current one, because both wait for another machine.
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._follow, raw, offset, size_bytes, following)
+                    await write(chunk.data)
+                if not following:
+                    raise CutShortError
+                chunk = following[0]
+                offset += len(chunk.data)
+            await write(chunk.data)
+
+        headers = {"accept-ranges": "bytes", "content-length": str(size_bytes - start)}
+        if asked:
+            headers["content-range"] = f"bytes {start}-{size_bytes - 1}/{size_bytes}"
+        return StreamedResponse(pull, OCTETS, headers, 206 if asked else 200)
+
+    async def _follow(self, access: bytes, offset: int, size_bytes: int, following: list[Chunk]) -> None:
+        """Fetch the next piece of a record's ciphertext. Add none if that fails."""
+        try:
+            chunk = await self._services.reader.fetch_chunk(access, offset)
+        except (WithheldError, CustodianUnreachableError) as error:
+            log.warning("the content for access %s ends at byte %d: %s", access.hex(), offset, error)
+            return
+        if chunk.size_bytes == size_bytes:
+            following.append(chunk)
+        else:
+            log.warning("the content for access %s changed its size on the way", access.hex())
+
+    @route(
+        operations.READ_MANY.name,
+        reveals=Reveals.CONTENT,
+        people=authorization.signer_of_body,
+        view=filtered("patient", "practitioner"),
+        body=PACKED,
+    )
+    async def read(self, request: Request, contents: Contents = False) -> ServedReads:
+        """Submit a signed ``access.request/2``, and return the keys of all permitted records.
+
+        The body is the envelope. If it is sent again, the answer has the same permit while that is valid.
+        """
+        envelope = await request.body()
+        try:
+            transaction = decode_transaction(envelope)
+        except DecodeError as error:
+            raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
+        if transaction.method.name != METHOD:
+            raise ProblemError(400, "request.invalid", f"this takes a call of {METHOD}", field="method")
+        ledger, tx_id = self._services.ledger, transaction.id
+        if not ledger.contains(tx_id):
+            (answer,) = await self._services.submit((envelope,))
+            if not isinstance(answer, bytes):
+                raise all_refused(answer)
+            await self._transactions.placed(request, tx_id, WAIT_S)
+        place = ledger.locate(tx_id)
+        assert place is not None, "the ledger holds it"
+        outcome = ledger.outcome(*place)
+        if outcome.code != "ok":
+            said, hint = explain(outcome)[1], hint_of(outcome.code)
+            raise ProblemError(403, outcome.code, said, hint=hint, transaction=tx_id.hex())
+        decided = outcome.events[0]
+        assert isinstance(decided, ReadsDecided), "so the call says what it did"
+        if asker(request) not in (None, decided.requester):
+            raise not_yours()
+        try:
+            answers = await self._services.reader.fetch_keys(decided.accesses, with_contents=contents)
+        except (WithheldError, CustodianUnreachableError) as error:
+            raise reading_problem(error) from None
+        return await self._shown(tx_id, decided, answers)
+
+    async def _shown(self, tx_id: bytes, decided: ReadsDecided, answers: Iterable[ReleasedKeys]) -> ServedReads:
+        records = {each.access: each.record for each in decided.permitted}
+        refused = [_refused(each.record, each.code, words_of(each.code)) for each in decided.refused]
+        reads: list[ServedRead] = []
+        descriptions: list[str] = []
+        for answer in answers:
+            refused += [_refused(records[each.access], each.code, each.detail) for each in answer.withheld]
+            reads += [await self._read(records[each.access], each) for each in answer.reads]
+            descriptions += [answer.descriptions.hex()] if answer.descriptions else []
+        return ServedReads(transaction=tx_id.hex(), reads=reads, refused=refused, descriptions=descriptions)
+
+    async def _read(self, record: bytes, read: OpenedRead) -> ServedRead:
+        entry = RECORDS.get(self._services.ledger.state, record)
+        assert entry is not None, "a permit is for a record that stands"
+        return ServedRead(
+            record=show_id("record", record),
+            access=show_id("access", read.access),
+            sealed_key=read.sealed_key.hex(),
+            served=read.served.hex(),
+            registered=await made_by(self._services, record, entry.height),
+            size=read.size_bytes,
+            content=read.data,
+        )
+
+
+def reading_problem(error: WithheldError | CustodianUnreachableError) -> ProblemError:
+    """Return the error for a reader whose record or key is not available."""
+    if isinstance(error, CustodianUnreachableError):
+        detail = f"{error}; so since {show_time_ms(error.since_ms)}"
+        hint = "ask again while the permit lives"
+        return ProblemError(503, error.code, detail, hint=hint, retry_after_s=RETRY_AFTER_S)
+    return ProblemError(_STATUSES.get(error.code, 403), error.code, str(error), hint=hint_of(error.code))
+
+
+def _refused(record: bytes, code: str, message: str) -> RefusedRead:
+    return RefusedRead(record=show_id("record", record), code=code, message=message, hint=hint_of(code))

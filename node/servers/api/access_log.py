@@ -1,0 +1,678 @@
+"""The routes about the hospital's own access log: its systems add lines, and patients see them beside their trail."""
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cache, partial
+from io import BytesIO
+from itertools import chain
+from typing import Annotated, Literal, NamedTuple, TypeVar
+
+import msgspec
+import trio
+from fastapi import Depends, Query, Request
+from msgspec.structs import asdict, replace
+from starlette.responses import Response
+
+from caretrace.answers.access_log import (
+    EhrLook,
+    ForgottenIds,
+    KnownOwners,
+    LedgerLook,
+    LogCoverage,
+    LookPage,
+    LookSummary,
+    NotedGap,
+    RepeatLook,
+    StoredLines,
+)
+from caretrace.answers.trail import ActorNames
+from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.keys.encryption import SealError, open_at_rest
+from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.ids import IdKind
+from node.config import LogSource
+from node.formats.analysis.identity_keys import EVERYWHERE, Address, Facts
+from node.hospital.access_log.checkpoints import (
+    PAGE_LINES_MAX,
+    LinesQuery,
+    LogUnavailableError,
+    MemberLines,
+    ProofQuery,
+    SealsQuery,
+    ShownLine,
+)
+from node.hospital.access_log.days import zone_name
+from node.hospital.access_log.entries import (
+    ACTIONS_SEEN,
+    AHEAD_MAX_MS,
+    GAP_CAUSES,
+    OFFICES_SOURCE,
+    OWN_SOURCE,
+    REPEAT,
+    Access,
+    LogPage,
+    ReaderNames,
+    Sources,
+    entry_of,
+)
+from node.hospital.access_log.formats import Delivery
+from node.hospital.access_log.ingest import (
+    BODY_BYTES_MAX,
+    NUMBER_CHARS_MAX,
+    QUEUED,
+    UNPLACED,
+    Batch,
+    EventError,
+    FormError,
+    Found,
+    GapReport,
+    Intake,
+    Messages,
+    OwnersQuestion,
+    QueueKey,
+    Receipt,
+    Report,
+    clean,
+    number_of,
+    unplaced_text,
+)
+from node.hospital.access_log.store import END_MS, LogError
+from node.hospital.access_log.summary import summarize
+from node.hospital.member.threads import in_thread
+from node.hospital.services import Services
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, former_hospitals, present_name
+from node.ledger.views.access import Accesses, with_export_named
+from node.ledger.views.delegates import DelegateViewer
+from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.trail import Viewer, outcomes_of, seen_parts, show_outcome
+from node.servers.api import authorization
+from node.servers.api.authorization import viewer_of
+from node.servers.api.delegates import limited_caller, refuse_limited, trail_viewer
+from node.servers.api.people import links_of
+from node.servers.api.responses import (
+    FHIR_MEDIA_TYPE,
+    MSGPACK,
+    OCTETS,
+    Content,
+    PathDid,
+    PatientDid,
+    ProblemError,
+    not_found,
+    person,
+    read_body,
+)
+from node.servers.api.routes import (
+    JSON,
+    OWN_FILES,
+    Body,
+    Reveals,
+    Scopes,
+    route,
+)
+from node.servers.api.trail import AskedPeriod, NameCache, named, take_turns
+
+T = TypeVar("T")
+log = logging.getLogger("caretrace.own_log")
+
+
+# --- Adding lines -----------------------------------------------------------------------------------------------------
+
+Source = Annotated[str, Query(max_length=64, description="the source's name; a program's own name replaces it")]
+DISK_AGAIN_S = 30
+
+
+class IdsToForget(msgspec.Struct, forbid_unknown_fields=True):
+    """The patient, or the hospital numbers, that the log must forget."""
+
+    patient: str = ""
+    numbers: tuple[str, ...] = ()
+
+
+_EVENTS = Body(OCTETS, BODY_BYTES_MAX, other_types=(FHIR_MEDIA_TYPE, "application/xml", "text/csv"))
+
+
+class LogIntake:
+    """The routes by which the hospital's own systems and its operator add to its access log."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._log = services.own_log
+
+    @route(
+        "POST /v1/audit/events",
+        reveals=Reveals.NOTHING,
+        programs=Scopes(named="system/AuditEvent.c"),
+        body=_EVENTS,
+    )
+    async def events(self, request: Request, source: Source = "") -> Receipt:
+        """Add a source's events to this member's own log: FHIR AuditEvents, ATNA messages, or a table."""
+        # Attack: a program reports accesses in the name of another system.
+        name = _checked_name(request.scope["login"].client if "login" in request.scope else source)
+        delivery = Delivery(BytesIO(await request.body()).read, self._services.log_sources.get(name, LogSource()))
+
+        def take() -> Intake:
+            events = list(delivery)
+            return self._take(name, events, is_atomic=delivery.bundle_type == "transaction")
+
+        intake = await _storing(take)
+        return Receipt(intake.report, intake.results, delivery.bundle_type)
+
+    @route(
+        "POST /v1/audit/messages", reveals=Reveals.NOTHING, certified=True, body=JSON.of(Messages).up_to(BODY_BYTES_MAX)
+    )
+    async def messages(self, request: Request) -> Report:
+        """Add the ATNA ``messages`` (base64) of a client. The settings must have one of its ``names``."""
+        sent = await read_body(request, Messages)
+        name = self._source_of(sent.names)
+        messages = chain(sent.messages, map(self._opened, sent.sealed))
+        intake = await _storing(lambda: self._take(name, list(_events_in(messages, self._services.log_sources[name]))))
+        return intake.report
+
+    @route("POST /v1/audit/gaps", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GapReport))
+    async def gap(self, request: Request) -> NotedGap:
+        """Note a ``gap`` in the ATNA messages of the client with these ``names``, or without names of all clients."""
+        report = await read_body(request, GapReport)
+        all_clients = [name for name, each in self._services.log_sources.items() if each.client]
+        sources, gap = [self._source_of(report.names)] if report.names else all_clients, report.gap
+        await _storing(lambda: self._log.note_gap(sources, gap))
+        for name in sources:
+            times = show_time_ms(gap.from_ms), show_time_ms(gap.to_ms)
+            log.warning("the access log may lack events of %s from %s to %s: %s", name, *times, GAP_CAUSES[gap.cause])
+        return NotedGap(sources=sources)
+
+    def _source_of(self, client: Sequence[str]) -> str:
+        """Return the source whose certificate has one of these names."""
+        names = {name.casefold() for name in client}
+        for name, each in self._services.log_sources.items():
+            if each.client and each.client.casefold() in names:
+                return name
+        detail = f"no source in log_sources has the client {clean(' or '.join(client))}"
+        raise ProblemError(403, "log.unknown_client", detail, hint="add it to config.toml, and restart the node")
+
+    def _opened(self, sealed: bytes) -> bytes | None:
+        try:
+            return open_at_rest(self._services.custodian.encryption_secrets, sealed, QUEUED)
+        except SealError:
+            return None
+
+    @route("GET /v1/audit/queue-key", reveals=Reveals.NOTHING, certified=True)
+    async def queue_key(self) -> QueueKey:
+        """The member's public ``key`` (base64). The gateway sends ATNA messages ``sealed`` to it."""
+        return QueueKey(self._services.custodian.encryption_key)
+
+    def _take(self, name: str, events: Sequence[Found], *, is_atomic: bool = False) -> Intake:
+        """Store events. If they are atomic and one is refused, none is stored."""
+        now_ms = self._services.wall_ms
+        intake = Intake(name, lambda accesses: [False] * len(accesses), now_ms)
+        intake.take(events if is_atomic else ())
+        if intake.report.refused:
+            intake.report.repeated = 0
+        else:
+            owners = partial(self._owners, name)
+            intake = Intake(name, lambda some: self._log.take(some, now_ms()), now_ms, owners, keeps_results=True)
+            intake.take(events)
+        reasons = [f"{each.element}: {each.reason}" for each in intake.report.refusals]
+        if reasons:
+            log.warning("%d events of %s were refused: %s", intake.report.refused, name, "; ".join(reasons))
+            self._log.note_refused(name, intake.report.refused, reasons[-1], now_ms())
+        if unplaced := sum(intake.report.unplaced.values()):
+            reason = f"{UNPLACED} ({unplaced_text(intake.report)})"
+            log.warning("%d events of %s give no line: %s", unplaced, name, reason)
+            self._log.note_refused(name, unplaced, reason, now_ms())
+        return intake
+
+    @route("POST /v1/audit/owners", reveals=Reveals.IDENTITY, body=JSON.of(OwnersQuestion).up_to(BODY_BYTES_MAX))
+    async def owners(self, request: Request) -> KnownOwners:
+        """The patients of those ``names`` that this node knows: hospital numbers, and a source's ids of records."""
+        asked = await read_body(request, OwnersQuestion)
+        return KnownOwners(owners=await in_thread(self._owners, asked.source, asked.names))
+
+    def _owners(self, source: str, names: Sequence[str]) -> dict[str, str]:
+        numbers = self._services.patient_numbers
+        found = {name: numbers.owner(name) if "|" in name else self._owner_of_record(source, name) for name in names}
+        return {name: encode_did(did) for name, did in found.items() if did}
+
+    def _owner_of_record(self, source: str, reference: str) -> bytes | None:
+        """Return the patient of the record that came with this id from this source or its server, if there is one.
+
+        Two systems may use one id for different patients' records. So those of other systems do not count, and
+        neither do those of an import that named no system.
+        """
+        *stated, kind, id_ = reference.split("/") if "/" in reference else ("", reference)
+        own_server = self._services.log_sources.get(source, LogSource()).server.rstrip("/")
+        server, known = "/".join(stated) or own_server, self._services.known
+        name = known.data_keys.digest(f"{kind}/{id_}")
+        addresses = [Address(name, EVERYWHERE), Address(name, server, source)]
+        addresses += [Address(name, "", source)] if server == own_server else []
+        records = {record for each in addresses for record in known.elsewhere(Facts(content="", address=each))}
+        entries = (RECORDS.get(self._services.ledger.state, record) for record in records)
+        patients = {entry.patient for entry in entries if entry}
+        return patients.pop() if len(patients) == 1 else None
+
+    @route("POST /v1/audit/lines", reveals=Reveals.NOTHING, body=JSON.of(Batch).up_to(BODY_BYTES_MAX))
+    async def lines(self, request: Request) -> StoredLines:
+        """Add ``accesses`` to this member's own log, as `caretrace audit import` sends them. Say which were ``new``."""
+        batch, now_ms = await read_body(request, Batch), self._services.wall_ms()
+
+        def store() -> StoredLines:
+            _check_accesses(accesses := batch.accesses, now_ms)
+            file = batch.file and replace(batch.file, name=clean(batch.file.name))
+            new = self._log.compare(accesses, file) if batch.dry_run else self._log.take(accesses, now_ms, file)
+            return StoredLines(new=new, shortened=self._log.shortened([each.patient for each in accesses]))
+
+        return await _storing(store)
+
+    @route("GET /v1/audit/sources", reveals=Reveals.NETWORK)
+    async def sources(self) -> Sources:
+        """When each source of this member's own log last delivered, its refused events, and its newest ``gaps``."""
+        return Sources(await _storing(self._log.sources), zone_name(self._services.log_sources))
+
+    @route("POST /v1/audit/forget", reveals=Reveals.IDENTITY, body=JSON.of(IdsToForget))
+    async def forget(self, request: Request) -> ForgottenIds:
+        """Make this member's own log forget a ``patient`` (a DID, with all their numbers), or some ``numbers``."""
+        asked = await read_body(request, IdsToForget)
+        try:
+            ids = [
+                number_of(f"Patient/{each[1:]}" if each[:1] == "|" else each, LogSource(), "") for each in asked.numbers
+            ]
+        except EventError:
+            raise ProblemError(400, "request.invalid", "write SYSTEM|VALUE or Patient/ID", field="numbers") from None
+        did = person(asked.patient, "patient") if asked.patient else b""
+        own = await in_thread(self._services.patient_numbers.numbers_of, did) if did else []
+        try:
+            done = await self._services.forgetting.forget("log", did, ids + own)
+        except LogError as error:
+            raise _unusable(error, "repair that; the node then finishes this request by itself") from None
+        log.warning("the access log has forgotten %d ids of a patient, at the operator's request", done.found)
+        ids += [encode_did(did), *own] if did else []
+        return ForgottenIds(ids=ids, forgotten=done.found, kept_by=done.kept_by, searches_done=done.are_notes_done)
+
+
+async def _storing(work: Callable[[], T]) -> T:
+    """Use the log in a thread. If its disk fails, the sender is told to send again."""
+    try:
+        return await in_thread(work)
+    except FormError as error:
+        detail = f"the body cannot be read: {error}. Nothing of it is stored"
+        raise ProblemError(400, error.code, detail, hint=error.hint) from None
+    except LogError as error:
+        raise _unusable(error, "send the same events again later") from None
+
+
+def _unusable(error: LogError, hint: str) -> ProblemError:
+    log.error("%s", error)
+    detail = "this node cannot use its access log; its disk may be full"
+    return ProblemError(503, error.code, detail, hint=hint, retry_after_s=DISK_AGAIN_S)
+
+
+def _events_in(messages: Iterable[bytes | None], source: LogSource) -> Iterator[Found]:
+    for message in messages:
+        if message is None:
+            yield "message", EventError("AuditMessage", "the gateway has sealed it to a key that this node lacks")
+            continue
+        try:
+            yield from Delivery(BytesIO(message).read, msgspec.structs.replace(source, columns={}))
+        except FormError:
+            yield "message", EventError("AuditMessage", "the syslog message does not contain one")
+
+
+def _checked_name(source: str) -> str:
+    if not source or source == OWN_SOURCE or source.endswith(OFFICES_SOURCE) or source != clean(source):
+        detail = f"the source needs a name other than {OWN_SOURCE} and {OFFICES_SOURCE}"
+        raise ProblemError(400, "request.invalid", detail, field="source")
+    return source
+
+
+def _check_accesses(accesses: Sequence[Access], now_ms: int) -> None:
+    texts = set[str]()
+    for patient, line, role, nth in accesses:
+        is_patient = ("|" in patient or is_did(patient)) and patient == clean(patient, NUMBER_CHARS_MAX)
+        if not (is_patient and line.who and nth > 0 and line.time_ms <= now_ms + AHEAD_MAX_MS):
+            raise ProblemError(400, "request.invalid", "an access has no valid patient, user or time", field="accesses")
+        texts.update((line.who, line.name, line.act, line.what, line.purpose, line.outcome, role))
+    if any(text != clean(text) for text in texts):
+        raise ProblemError(400, "request.invalid", "a text is too long, or has control characters", field="accesses")
+    for source in {each.line.source for each in accesses}:
+        _checked_name(source)
+
+
+# --- A patient's lines in this member's log ---------------------------------------------------------------------------
+
+SealNumber = Annotated[int | None, Query(ge=0, le=1 << 62, description="the next of the page before")]
+
+
+class LogLines:
+    """The route that shows a patient's lines, with their proofs."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+
+    @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=authorization.patient_in_path, view=OWN_FILES)
+    async def log(self, request: Request, did: PathDid, seal: SealNumber = None) -> LogPage:
+        """How often this member has released keys of a patient's records again, with the proofs to its seals."""
+        await refuse_limited(request, self._services, person(did, "did"))
+        try:
+            page = await in_thread(self._services.own_log.page, encode_did(person(did, "did")), seal)
+        except LogError as error:
+            hint = "the node's operator can repair it: docs/operating/repair.md"
+            raise ProblemError(500, error.code, "this node cannot read its access log", hint=hint) from None
+        lines = (*page.waiting, *(line for part in page.sealed for line in part.lines))
+        readers = {line.who for line in lines if line.source == OWN_SOURCE}
+        return replace(page, people={reader: self._named(reader) for reader in readers})
+
+    def _named(self, reader: str) -> ReaderNames:
+        found = PEOPLE.get(self._services.ledger.state, parse_did(reader))
+        if found is None:
+            return {}
+        names: ReaderNames = msgspec.to_builtins(named(self._services, ActorNames(), reader, found.member))
+        return names | {"actor": reader, "member": found.member}
+
+
+# --- A patient's one list of accesses ---------------------------------------------------------------------------------
+# It joins the trails of all their DIDs, and the hospitals' own logs.
+
+PAGE_LINES = 300
+SUMMARY_PAGES_MAX = 10
+PASSES_MAX = 16
+Number = Annotated[str, Query(max_length=512, description="instead of a DID: a hospital number, as SYSTEM|VALUE")]
+Passes = Annotated[
+    tuple[str, ...], Query(alias="pass", max_length=PASSES_MAX, description="lets this node ask other members")
+]
+Before = Annotated[int, Query(ge=0, le=END_MS, description="the next of the page before")]
+Limit = Annotated[int, Query(ge=1, le=PAGE_LINES_MAX, description="a page ends with the time of this entry")]
+Trails = Annotated[Literal["all", "linked", "none"], Query(description="whose lines of the ledger to include")]
+Member = Annotated[str, Query(max_length=32, description="the member of a log")]
+Short = Annotated[str, Query(max_length=16, description="as the list has it")]
+LineProof = Annotated[Response, Content(MSGPACK, "The line with its proof: docs/spec/access-log.md.")]
+_Look = LedgerLook | EhrLook | RepeatLook
+Start = Annotated[int | None, Query(ge=0, le=END_MS, description="the next of the page before")]
+
+
+@dataclass(frozen=True, slots=True)
+class _Whose:
+    patient: str
+    number: str
+    passes: tuple[str, ...]
+
+
+async def _whose(patient: PatientDid = "", number: Number = "", passes: Passes = ()) -> _Whose:
+    if bool(patient) is bool(number):
+        raise ProblemError(400, "request.invalid", "give either a patient or a number", field="patient")
+    if number and ("|" not in number or is_did(number)):
+        raise ProblemError(400, "request.invalid", "write the number as SYSTEM|VALUE", field="number")
+    return _Whose(patient, number, passes)
+
+
+Whose = Annotated[_Whose, Depends(_whose)]
+
+
+class _Person(NamedTuple):
+    """A patient's DIDs, or their hospital number if they have no key; and the valid passes by DID."""
+
+    ids: list[str]
+    passes: dict[str, str]
+
+
+class _Part(NamedTuple):
+    """The newest entries of one trail or log, each with its time."""
+
+    entries: Sequence[tuple[int, _Look]]
+    has_more: bool = False
+
+
+class AccessHistoryRoutes:
+    """The routes of the one list. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+        self._member = services.custodian.member
+
+    @route(LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
+    async def looks(
+        self,
+        request: Request,
+        whose: Whose,
+        period: AskedPeriod,
+        before: Before = END_MS,
+        limit: Limit = PAGE_LINES,
+        trails: Trails = "all",
+    ) -> LookPage:
+        """Who has looked at a patient's data, through CareTrace or in a hospital's own system; the newest first."""
+        head, first = self._ledger.head.header, person(whose.patient, "patient") if whose.patient else None
+        delegate = await trail_viewer(request, self._services, first)
+        # A hospital's own log has free text, and does not say which record a line is about.
+        is_withheld = isinstance(delegate, DelegateViewer)
+        who = _Person([whose.patient], {}) if is_withheld else await self._person(request, whose)
+        until_ms = before if period.until_ms is None else max(0, min(before, period.until_ms + 1))
+        query, parts = LinesQuery(max(0, period.from_ms), until_ms, limit), list[_Part]()
+        dids, logs = [*filter(is_did, who.ids)], dict[tuple[str, str], LogCoverage]()
+
+        async def ask(member: str, patient: str) -> None:
+            logs[member, patient], part = await self._log(who, member, patient, query)
+            parts.append(part)
+
+        async with trio.open_nursery() as nursery:
+            for patient in () if is_withheld else who.ids:
+                for member in {self._member} if self._viewer(request, who, patient) else self._members(patient):
+                    nursery.start_soon(ask, member, patient)
+            for did in {"all": dids, "linked": dids[1:], "none": []}[trails]:
+                viewer = delegate if is_withheld else self._viewer(request, who, did)
+                parts.append(await self._trail(viewer, parse_did(did), query))
+        entries, following = _merged(parts, limit)
+        self._add_names(entries)
+        return LookPage(
+            looks=entries,
+            next=following,
+            patients=dids,
+            logs=[logs[key] for key in sorted(logs)],
+            withheld=is_withheld,
+            history_from=self._ledger.history_from,
+            time=show_time_ms(head.time_ms),
+        )
+
+    @route("GET /v1/looks/summary", reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
+    async def summary(self, request: Request, whose: Whose, period: AskedPeriod) -> LookSummary:
+        """The same list by people: one entry for each person and kind of access in a period."""
+        pages = [await self.looks(request, whose, period, limit=PAGE_LINES_MAX)]
+        while (before := pages[-1].next) is not None and len(pages) < SUMMARY_PAGES_MAX:
+            pages.append(await self.looks(request, whose, period, before, PAGE_LINES_MAX))
+        first = pages[0]
+        logs = {(each.member, each.patient): each for each in first.logs}
+        logs |= {(each.member, each.patient): each for page in pages for each in page.logs if each.state == "no-answer"}
+        return LookSummary(
+            groups=await in_thread(summarize, [look for page in pages for look in page.looks], reads_only=True),
+            complete=pages[-1].next is None,
+            patients=first.patients,
+            logs=list(logs.values()),
+            withheld=first.withheld,
+            history_from=first.history_from,
+            time=first.time,
+        )
+
+    @route(SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
+    async def seals(self, request: Request, whose: Whose, member: Member, log: Short, seal: Start = None) -> LogPage:
+        """The lines of one of the list's logs, with the proofs that none was changed or left out after its seal."""
+        page = await self._first(request, whose, member, SealsQuery(log, seal), LogPage)
+        if page is None:
+            raise not_found("log", "log.not_found")
+        return page
+
+    @route(PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
+    async def proof(self, request: Request, whose: Whose, member: Member, line: Short) -> LineProof:
+        """The proof of one sealed line of a hospital's own log, in MessagePack (spec/access-log.md)."""
+        proof = await self._first(request, whose, member, ProofQuery(line), bytes)
+        if proof is None:
+            hint = "hospitals seal each hour, from protocol version 3 on"
+            raise ProblemError(404, "log.not_sealed", f"no seal of {member} has this line", field="line", hint=hint)
+        return Response(proof, media_type=MSGPACK)
+
+    async def _person(self, request: Request, whose: _Whose) -> _Person:
+        services = self._services
+        if whose.patient:
+            first = person(whose.patient, "patient")
+        elif owner := await in_thread(services.patient_numbers.owner, whose.number):
+            first = owner
+        else:
+            return _Person([whose.number], {})
+        await refuse_limited(request, services, first)
+        dids = [first]
+        for did in dids:
+            dids += {link.other for link in links_of(services, did) if link.other and link.other not in dids}
+        dids = [did for did in dids if not await limited_caller(request, services, did)]
+        passes = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
+        return _Person([*map(encode_did, dids)], {encode_did(did): each for did, each in passes if did})
+
+    def _viewer(self, request: Request, who: _Person, patient: str) -> Viewer | None:
+        """Return the viewer if they may see only what concerns their member of this patient."""
+        viewer = viewer_of(request)
+        if viewer is None or patient in who.passes or not is_did(patient):
+            return None
+        if viewer.sees(self._ledger.state, "person", parse_did(patient)):
+            return None
+        request.scope["only_for"] = viewer.member
+        return viewer
+
+    def _members(self, patient: str) -> set[str]:
+        """Return the members whose logs may have a patient: this one, their own past and present, and custodians."""
+        if not is_did(patient):
+            return {self._member}
+        state, did = self._ledger.state, parse_did(patient)
+        found = PEOPLE.get(state, did)
+        names = (*([found.member] if found else ()), *former_hospitals(state, did), *CUSTODIANS.get(state, did))
+        return {self._member, *(present_name(name, state) for name in names)}
+
+    async def _ask(
+        self, who: _Person, member: str, patient: str, query: LinesQuery | SealsQuery | ProofQuery, form: type[T]
+    ) -> T | None:
+        logs = self._services.patient_logs
+        if member != self._member:
+            return await logs.of_peer(member, who.passes[patient], query, form)
+        try:
+            answer: T | None = await logs.own(patient, query)
+        except VaultError as error:
+            raise LogUnavailableError(f"{member} cannot read its access log ({error.code})") from None
+        return answer
+
+    def _may_ask(self, who: _Person, member: str, patient: str) -> bool:
+        return member == self._member or (patient in who.passes and member in self._members(patient))
+
+    async def _first(
+        self, request: Request, whose: _Whose, member: str, query: SealsQuery | ProofQuery, form: type[T]
+    ) -> T | None:
+        """Return a member's answer for the first of a person's ids that has one."""
+        who = await self._person(request, whose)
+        try:
+            for patient in (each for each in who.ids if self._may_ask(who, member, each)):
+                if answer := await self._ask(who, member, patient, query, form):
+                    return answer
+        except LogUnavailableError as error:
+            raise ProblemError(502, error.code, str(error), hint="try again later") from None
+        return None
+
+    async def _log(self, who: _Person, member: str, patient: str, query: LinesQuery) -> tuple[LogCoverage, _Part]:
+        """Return what the list covers of a member's log, and its entries."""
+        staff = self._services.staff.of(member)
+        about = LogCoverage(
+            member=member,
+            hospital=staff.hospital or None,
+            ask=staff.contact or None,
+            patient=patient if is_did(patient) else None,
+            state="not-asked",
+        )
+        if not self._may_ask(who, member, patient):
+            return about, _Part([])
+        try:
+            found = await self._ask(who, member, patient, query, MemberLines)
+        except LogUnavailableError:
+            found = None
+        if found is None:
+            about.state = "no-answer"
+            return about, _Part([])
+        if found.period:
+            about.since, about.until = map(show_time_ms, found.period)
+        about.state = "no-log" if not found.period else "listed" if found.knows_number else "no-number"
+        about.sources = found.sources
+        about.names, about.reason, about.logs = found.names, found.reason or None, list(found.logs)
+        # Attack: a member answers with lines of other times, so that the pages never end.
+        lines = [each for each in found.lines if query.from_ms <= each.line.time_ms < query.until_ms]
+        entries = [(each.line.time_ms, self._entry(about, each)) for each in lines]
+        return about, _Part(entries, found.has_more and bool(lines))
+
+    def _entry(self, about: LogCoverage, shown: ShownLine) -> EhrLook | RepeatLook:
+        # Commands derive the same fields from a proof.
+        fields = entry_of(shown.line, shown.seal, shown.name, shown.role)
+        form = RepeatLook if fields.pop("origin") == REPEAT else EhrLook
+        return form(
+            member=about.member, hospital=about.hospital, ask=about.ask, patient=about.patient, log=shown.log, **fields
+        )
+
+    async def _trail(self, viewer: Viewer | None, did: bytes, query: LinesQuery) -> _Part:
+        """Return the newest lines about accesses in a DID's trail, as far as the viewer may see them."""
+        ledger, head, text = self._ledger, self._ledger.head.header, encode_did(did)
+        lines, times = Accesses(ledger.state, head.time_ms, {}, is_folded=False), list[int]()
+        after = ledger.history_from + 1 if ledger.history_from > 1 else 0
+        part = {"from_ms": query.from_ms, "until_ms": query.until_ms - 1, "after": after}
+        has_more = False
+        for number, (height, index, time_ms, outcome) in enumerate(
+            outcomes_of(ledger, did, head.height, is_newest_first=True, **part)
+        ):
+            await take_turns(number)
+            if has_more := len(times) >= query.limit and time_ms < times[-1]:
+                break
+            for seen in seen_parts(viewer, ledger, height, index, outcome):
+                # A patient's trail also has what they have read for somebody else.
+                for line in show_outcome(ledger, height, index, time_ms, seen, did):
+                    if with_export_named(line, text).patient == text:
+                        lines.add(with_export_named(line, text), ACTIONS_SEEN)
+            times += [time_ms] * (len(lines.lines) - len(times))
+        return _Part(
+            [*zip(times, (LedgerLook(**asdict(line)) for line in lines.lines), strict=True)],
+            has_more,
+        )
+
+    def _add_names(self, entries: Iterable[_Look]) -> None:
+        """Add the names of those who have a DID."""
+        names, reader = NameCache(self._services), cache(self._reader)
+        for entry in entries:
+            if isinstance(entry, LedgerLook):
+                names.add(entry)
+            elif isinstance(entry, RepeatLook):
+                entry.actor_name, entry.actor_role, entry.actor_member = reader(entry.actor)
+                entry.category = self._category(entry.record)
+
+    def _reader(self, reader: str) -> tuple[str | None, str | None, str | None]:
+        """Return the name, the role and the member of somebody who has opened a record again."""
+        try:
+            found = PEOPLE.get(self._ledger.state, person(reader, "actor"))
+        except ProblemError:
+            found = None
+        if found is None:
+            return None, None, None
+        names = named(self._services, ActorNames(), reader, found.member)
+        return names.actor_name or None, names.actor_role or None, found.member
+
+    def _category(self, record: str) -> str | None:
+        try:
+            found = RECORDS.get(self._ledger.state, IdKind.RECORD.parse(record))
+        except DecodeError:
+            return None
+        return found.category if found else None
+
+
+def _merged(parts: list[_Part], limit: int) -> tuple[list[_Look], int | None]:
+    """Return the newest entries of all parts, and the time before which the next page begins.
+
+    The page ends where the first part ends that has more entries, so that it has no gap.
+    """
+    entries = sorted((each for part in parts for each in part.entries), key=lambda each: each[0], reverse=True)
+    ends = [min(time_ms for time_ms, _ in part.entries) for part in parts if part.has_more]
+    end_ms = max([*ends, *(time_ms for time_ms, _ in entries[limit - 1 : limit])], default=0)
+    shown = [entry for time_ms, entry in entries if time_ms >= end_ms]
+    return shown, end_ms if ends or len(shown) < len(entries) else None

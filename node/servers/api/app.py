@@ -1,0 +1,337 @@
+"""The HTTP applications of a node: for its operator on the Unix socket, and for people over the network."""
+
+import re
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Annotated
+
+from fastapi import Depends, FastAPI, Request
+from fastapi.exceptions import RequestValidationError
+from msgspec import UNSET
+from starlette import routing
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.responses import Response
+
+from caretrace.answers.status import (
+    ConfirmedHeight,
+    Hospital,
+    Hospitals,
+    Liveness,
+    Readiness,
+    Status,
+)
+from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
+from caretrace.operations.node import STATUS
+from node.hospital.access_log.days import zone_name
+from node.hospital.records.filing_plan import FilingError
+from node.hospital.services import Services
+from node.hospital.vault.errors import VaultError, VaultUnreachableError
+from node.ledger.contracts.entries import MEMBER_NAMES
+from node.servers.api import authorization
+from node.servers.api.access import Accesses, Readings
+from node.servers.api.access_log import AccessHistoryRoutes, LogIntake, LogLines
+from node.servers.api.authentication import OperatorEntrance, PeoplesEntrance
+from node.servers.api.authorization import asker
+from node.servers.api.chart_holds import FileClosures
+from node.servers.api.client_versions import record_client_version
+from node.servers.api.consent import ConsentRequests, Consents, LabelRules
+from node.servers.api.ehr import SourceRoutes
+from node.servers.api.emergency import Emergencies
+from node.servers.api.epcis import Epcis
+from node.servers.api.fhir import Fhir
+from node.servers.api.ledger import Events, Lookups, Transactions, Verification
+from node.servers.api.logins import LoginProofs
+from node.servers.api.mail import MailRoutes
+from node.servers.api.members import Members
+from node.servers.api.messages import OfficerMessageRoutes, PatientMessageRoutes
+from node.servers.api.middleware import Entrance, ErrorHandlers, Gate, NoBodies
+from node.servers.api.network import NetworkWatch
+from node.servers.api.officer import OfficerRoutes
+from node.servers.api.patient_index import NumberMoves, PatientNameRoutes, PatientNumberRoutes
+from node.servers.api.people import Guardians, KeyBoxLists, People, StaffLists, WithoutKey
+from node.servers.api.pharmacy import PharmacyArrivals, PharmacyCounter, PharmacyNotices
+from node.servers.api.product import ACTS, Implants, Products
+from node.servers.api.record import (
+    Corrections,
+    FilingReview,
+    Holders,
+    Mixups,
+    NewRecords,
+    Records,
+    answer_filing_error,
+)
+from node.servers.api.responses import (
+    JSON_TYPE,
+    OCTETS,
+    Content,
+    ProblemError,
+    Reply,
+    answer_bug,
+    answer_disk_error,
+    answer_history_missing,
+    answer_http_error,
+    answer_invalid,
+    answer_problem,
+    reply,
+)
+from node.servers.api.routes import (
+    DESK,
+    OFFICER,
+    OWN_FILES,
+    DescribedApp,
+    Reveals,
+    Route,
+    RouteTable,
+    add_routes,
+    route,
+    routes_of,
+)
+from node.servers.api.server import Limits
+from node.servers.api.study import Studies
+from node.servers.api.trail import Audits
+from node.servers.api.treatment import Treatments
+from node.servers.api.unclaimed import UnclaimedFiles
+from node.servers.api.vault import RefusedRecords
+from node.servers.api.web_pages import CompressedLists, WebPages
+from storage.database import DatabaseError, HistoryError
+
+REQUESTS_MAX = 128
+PEOPLES_REQUESTS_MAX = 64
+# Programs verify a receipt after these writes. A recall is urgent, and /v1/transactions looks at each call itself.
+_PROVEN_WRITES = re.compile(rf"/v1/(records(/[^/]+/refile)?|accesses|mixed-up-records)|{ACTS}/(?!recall$)[^/]+")
+_OF_GOODS = (Products, PharmacyCounter, PharmacyArrivals, PharmacyNotices, Implants)
+PARTS = (
+    *(Transactions, Lookups, Events, Verification),
+    *(NewRecords, FilingReview, Mixups),
+    RefusedRecords,
+    SourceRoutes,
+    *(Records, Holders, Corrections),
+    *(People, WithoutKey, Guardians, KeyBoxLists, MailRoutes, StaffLists),
+    *(PatientNumberRoutes, PatientNameRoutes, NumberMoves),
+    UnclaimedFiles,
+    FileClosures,
+    *(Consents, LabelRules, ConsentRequests),
+    Treatments,
+    *(Accesses, Readings),
+    Emergencies,
+    Members,
+    NetworkWatch,
+    Studies,
+    Audits,
+    *(LogLines, LogIntake, AccessHistoryRoutes),
+    LoginProofs,
+    OfficerRoutes,
+    *(PatientMessageRoutes, OfficerMessageRoutes),
+    *_OF_GOODS,
+    Epcis,
+)
+"""All routes except those of the node itself and of FHIR, with one line for each file."""
+DOCUMENTATION = [
+    Route(f"GET {path}", reveals=Reveals.NETWORK, people=authorization.anyone, view=OWN_FILES)
+    for path in ("/openapi.json", "/docs", "/docs/oauth2-redirect", "/redoc")
+]
+"""The routes that FastAPI adds."""
+
+_GENESIS = {
+    "type": "object",
+    "externalDocs": {"url": "docs/spec/genesis.md"},
+    "required": ["schema", "chain_id", "body", "signatures", "readable"],
+    "properties": {
+        **{name: {"type": "string"} for name in ("schema", "chain_id", "body")},
+        "signatures": {"type": "object", "additionalProperties": {"type": "string"}},
+        "readable": {"type": "object", "description": "a copy of the body for people to read"},
+    },
+}
+GenesisFile = Annotated[Response, Content(JSON_TYPE, "The signed file that founds the network.", _GENESIS)]
+EpochsFile = Annotated[Response, Content(OCTETS, "The proofs of all validator sets after the first.")]
+Metrics = Annotated[Response, Content("text/plain", "The text format 0.0.4 of Prometheus.")]
+
+
+class Node:
+    """The routes about the node itself."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+
+    @route(STATUS.name, reveals=Reveals.NETWORK, people=authorization.anyone, offices=[DESK, OFFICER])
+    async def status(self, request: Request) -> Status:
+        """The node's status."""
+        status = self._services.status()
+        status.zone = zone_name(self._services.log_sources) or UNSET
+        if asker(request) is not None:
+            status.duties = status.older_programs = UNSET
+        return status
+
+    async def count_program(self, request: Request) -> None:
+        """Count the program that sends a write."""
+        if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
+            record_client_version(self._services.older_programs, request, self._services.wall_ms())
+
+    @route("GET /v1/confirmed", reveals=Reveals.NETWORK, people=authorization.anyone)
+    async def confirmed(self) -> ConfirmedHeight:
+        """Wait until this node has everything that was committed before the request.
+
+        ``height`` is the height that it waited for, if known.
+        """
+        height = await self._services.catch_up()
+        if height is None:
+            detail = "no majority has said in time that nothing is missing here; only one whose members do not lie can"
+            raise ProblemError(
+                503, "read.unconfirmed", detail, hint="under pbft read a value with its proof", retry_after_s=1
+            )
+        return ConfirmedHeight(height=height)
+
+    @route(GENESIS_FILE.name, reveals=Reveals.NETWORK, anybody=True)
+    async def genesis(self) -> GenesisFile:
+        """The genesis file of the network, byte for byte."""
+        return Response(self._services.genesis_file, media_type="application/json")
+
+    @route(EPOCHS_FILE.name, reveals=Reveals.NETWORK, anybody=True)
+    async def epochs(self) -> EpochsFile:
+        """The file of epochs, which proves every later validator set from genesis on."""
+        return Response(self._services.ledger.epochs.render(), media_type=OCTETS)
+
+    @route("GET /v1/hospitals", reveals=Reveals.NETWORK, anybody=True)
+    async def hospitals(self) -> Hospitals:
+        """The current members, with the names and contacts that they give to patients."""
+        lists = map(self._services.staff.of, MEMBER_NAMES.get(self._services.ledger.state))
+        hospitals = [
+            Hospital(member=each.member, name=each.hospital or None, ask=each.contact or None) for each in lists
+        ]
+        custodian, network = self._services.custodian, self._services.genesis.body.name
+        # New people name the key that will sign after them, but cannot request the node's status yet.
+        return Hospitals(
+            network=network,
+            member=custodian.member,
+            service_key=custodian.service_key.hex(),
+            hospitals=hospitals,
+            notice=self._services.patient_notice or None,
+        )
+
+    @route("GET /metrics", reveals=Reveals.NETWORK)
+    async def metrics(self) -> Metrics:
+        """Metrics for Prometheus."""
+        return _metrics_reply(self._services.metrics())
+
+
+def create_app(services: Services, people_url: str = "", *, other_urls: Sequence[str] = ()) -> FastAPI:
+    """Return a node's API for its operator. With ``people_url``, return the API for people, who use this address.
+
+    People may also use the addresses ``other_urls``.
+    """
+    app, table = create_routes(services, people_url)
+    entrance: Entrance
+    if people_url:
+        entrance = PeoplesEntrance(table, services, (people_url, *other_urls))
+        app.add_middleware(CompressedLists)
+    else:
+        entrance = OperatorEntrance(table, services)
+    app.add_middleware(Gate, entrance, error_handlers(services))
+    app.add_middleware(WebPages)
+    app.add_middleware(Limits, requests_max=PEOPLES_REQUESTS_MAX if people_url else REQUESTS_MAX)
+    return app
+
+
+def error_handlers(services: Services) -> ErrorHandlers:
+    """Return the answers to the errors that a node's gates and routes expect."""
+    return {
+        ProblemError: answer_problem,
+        FilingError: answer_filing_error,
+        HTTPException: answer_http_error,
+        RequestValidationError: answer_invalid,
+        DatabaseError: partial(answer_disk_error, on_damage=services.on_damage),
+        HistoryError: answer_history_missing,
+        VaultError: partial(answer_disk_error, on_damage=services.on_damage),
+    }
+
+
+def create_routes(services: Services, people_url: str) -> tuple[FastAPI, RouteTable]:
+    """Return a node's routes and their declarations. The caller puts a gate in front of them.
+
+    Raises:
+        DeclarationError: a route has no declaration.
+    """
+    app = DescribedApp(
+        title="CareTrace",
+        version="1",
+        summary="One hospital's node of a permissioned ledger.",
+        exception_handlers={**error_handlers(services), Exception: answer_bug},
+    )
+    app.login = "signature" if people_url else ""
+    node = Node(services)
+    health = _Health(services.why_not_ready, services.is_live)
+    routes = [*DOCUMENTATION, *add_routes(app, health), *add_routes(app, node)]
+    for part in PARTS:
+        needs_trade = services.trade_problem and part in (*_OF_GOODS, Epcis)
+        guards = [Depends(partial(_refuse_trade, services.trade_problem))] if needs_trade else []
+        guards += (
+            [Depends(node.count_program)] if part in (NewRecords, Readings, Products, FilingReview, Mixups) else []
+        )
+        routes += add_routes(app, part(services), guards)
+    table = RouteTable([*routes, *add_routes(app, Fhir(services, people_url))])
+    table.require_all_of(app)
+    return app, table
+
+
+def declared_routes() -> list[Route]:
+    """Return the declarations of a node's routes, without building them."""
+    return [*DOCUMENTATION, *(each for part in (_Health, Node, *PARTS, Fhir) for each, _ in routes_of(part))]
+
+
+def _refuse_trade(problem: str) -> None:
+    raise VaultUnreachableError(problem)
+
+
+# --- Health checks and metrics ----------------------------------------------------------------------------------------
+# They are open to everybody, also over TCP.
+
+HEALTH_REQUESTS_MAX = 32
+
+
+class _Health:
+    """``/livez`` and ``/readyz``."""
+
+    def __init__(self, why_not_ready: Callable[[], Sequence[str]], is_live: Callable[[], bool]) -> None:
+        """Use ``why_not_ready``, which returns the reasons; without reasons the node is ready."""
+        self._why_not_ready = why_not_ready
+        self._is_live = is_live
+
+    @route("GET /livez", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
+    async def live(self, _: Request) -> Reply[Liveness]:
+        """200 while the process and its disk answer; else 503, and the node should move to another machine."""
+        return reply(Liveness(live=True)) if self._is_live() else reply(Liveness(live=False), 503)
+
+    @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
+    async def ready(self, _: Request) -> Reply[Readiness]:
+        """200 if the node can do its work; else 503 with the reasons."""
+        reasons = list(self._why_not_ready())
+        if reasons:
+            return reply(Readiness(ready=False, why_not=reasons), 503)
+        return reply(Readiness(ready=True))
+
+
+def _metrics_reply(text: bytes) -> Response:
+    """Answer with metrics in the format of Prometheus."""
+    return Response(text, media_type="text/plain; version=0.0.4")
+
+
+def create_health_app(
+    why_not_ready: Callable[[], Sequence[str]],
+    metrics: Callable[[], bytes] | None = None,
+    is_live: Callable[[], bool] = lambda: True,
+) -> Limits:
+    """Return the app for everybody on TCP. With ``metrics``, it also serves these. It takes no body."""
+    handlers = {each.path: handler for each, handler in routes_of(_Health(why_not_ready, is_live))}
+    if metrics:
+
+        async def answer_metrics(_: Request) -> Response:
+            return _metrics_reply(metrics())
+
+        handlers["/metrics"] = answer_metrics
+    app = Starlette(
+        routes=[routing.Route(*each) for each in handlers.items()],
+        exception_handlers={404: answer_http_error, 405: answer_http_error, 500: answer_bug},
+    )
+    return Limits(NoBodies(app), requests_max=HEALTH_REQUESTS_MAX)

@@ -1,0 +1,123 @@
+"""The node's two entrances without tokens: the operator's socket, and the network, where people sign their requests."""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from hashlib import sha256
+
+from starlette.requests import Request
+from typing_extensions import override
+
+from caretrace.keys.did import encode_did
+from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
+from node.hospital.access_log.officer import Officer
+from node.hospital.services import Services
+from node.ledger.contracts.entries import Practitioner
+from node.servers.api.authorization import Caller, Inquiry, limit_to_member, not_yours, viewer_in_header
+from node.servers.api.middleware import Entrance, whole
+from node.servers.api.responses import ProblemError
+from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable
+from node.servers.api.security_log import SecurityLog
+from node.servers.api.server import require_in_service
+from node.servers.api.signatures import Places, Signatures
+from node.servers.api.staff_access_events import OfficeHolder, OfficeLooks
+
+
+class NodeEntrance(Entrance):
+    """What all entrances of a node share."""
+
+    def __init__(self, name: str, table: RouteTable, services: Services) -> None:
+        """Lead to the routes of a node. The security log calls this entrance ``name``."""
+        super().__init__(table, SecurityLog(name, services.wall_ms), services.record_bytes_max)
+        self._services = services
+        self._looks = OfficeLooks(services)
+        self._places = Places()
+
+    @override
+    async def note(self, route: Route, request: Request, answer: bytes) -> None:
+        """Store which patients an office's holder is about to see."""
+        parameters = {**request.query_params, **request.path_params}
+        await self._looks.note(request.scope["office"], route, parameters, answer)
+
+    def _require_in_service(self, request: Request) -> None:
+        require_in_service(self._services.why_out_of_service(), request.scope["path"])
+
+    def _require_right(self, route: Route, request: Request, caller: Caller) -> None:
+        """Check the route's rule for a patient or practitioner, whose body was read."""
+        scope, services = request.scope, self._services
+        scope["caller"] = caller
+        scope["asked"] = asked = Inquiry(
+            caller=caller,
+            path=request.path_params,
+            query=request.query_params,
+            body=scope["body"],
+            ledger=services.ledger,
+            time_ms=services.wall_ms(),
+            member=services.custodian.member,
+        )
+        if route.people is None or not route.people(asked):
+            raise not_yours()
+
+
+def operator_only() -> ProblemError:
+    """Return the refusal of a route that no person may use."""
+    hint = "on the node's machine, with --node and the node's home folder"
+    return ProblemError(403, "http.operator_only", "only the node's operator can request this", hint=hint)
+
+
+class OperatorEntrance(NodeEntrance):
+    """The Unix socket. Its owner can read the database anyway, and may use every route."""
+
+    def __init__(self, table: RouteTable, services: Services) -> None:
+        """Lead to the routes of a node."""
+        super().__init__("operator", table, services)
+
+    @asynccontextmanager
+    @override
+    async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
+        """Limit a request to what concerns the member, and note it as an office's look, if it asks for that."""
+        self._require_in_service(request)
+        # The pages of ``caretrace web`` have no login. The officer's own routes take a name from their request.
+        office = request.headers.get(OFFICE_HEADER, "")
+        if route and office in route.offices and not route.path.startswith(OFFICERS_PATH):
+            # The log keeps one role for each id.
+            operator = Officer(f"operator as {office}", "operator", logged_in=False)
+            request.scope["who"], request.scope["office"] = {"user": operator.name}, OfficeHolder(office, operator)
+        if route and not route.anybody and (viewer := viewer_in_header(request, self._services)):
+            limit_to_member(route.view, request, viewer, self._services.ledger.state)
+        yield
+
+
+class PeoplesEntrance(NodeEntrance):
+    """The network, where patients and practitioners sign each request."""
+
+    def __init__(self, table: RouteTable, services: Services, urls: Sequence[str]) -> None:
+        """Accept requests that were signed for one of ``urls``."""
+        super().__init__("people", table, services)
+        self._signatures = Signatures(urls, lambda: services.ledger.state, services.wall_ms)
+
+    @asynccontextmanager
+    @override
+    async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
+        """Check the signature and the route's rule. The body of a stranger is not read."""
+        self._require_in_service(request)
+        if route and route.anybody:
+            yield
+            return
+        signed = self._signatures.verify(request.scope)
+        caller = self._signatures.caller(signed)
+        request.scope["who"] = {"user": _logged_as(caller)}
+        self._signatures.require_valid(signed, caller)
+        if route and route.people is None:
+            raise operator_only()
+        with self._places.one_more(caller.did):
+            request.scope["body"] = body = await whole(request.receive)
+            self._signatures.check_body(signed, body)
+            if route:
+                self._require_right(route, request, caller)
+            yield
+
+
+def _logged_as(caller: Caller) -> str:
+    """Name a caller in the security log. Its readers need not learn a patient's DID."""
+    is_staff = isinstance(caller.person, Practitioner)
+    return encode_did(caller.did) if is_staff else f"patient {sha256(caller.did).hexdigest()[:16]}"

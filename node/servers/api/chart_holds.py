@@ -1,0 +1,135 @@
+"""The routes that freeze a patient's file, and that show and correct which other files may be the same person's."""
+
+import logging
+
+from fastapi import Request
+from msgspec.structs import replace
+
+from caretrace.answers.closures import UndoneClaim
+from caretrace.answers.patient_names import Freeze, Freezes, OtherFile, OtherFileList
+from caretrace.keys.did import encode_did
+from caretrace.operations import patient_names as operations
+from caretrace.operations.patient_names import FreezeChange, Separation, WrongClaim
+from node.formats.fhir.patient_matching import one_line
+from node.hospital.member.threads import in_thread
+from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.records.chart_holds import StoredClosure
+from node.hospital.services import Services
+from node.ledger.contracts.entries import PEOPLE, present_name
+from node.ledger.contracts.people import CLAIMS
+from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api.patient_index import cause_of, known_patient
+from node.servers.api.responses import PatientDid, ProblemError, read_body
+from node.servers.api.routes import JSON, Reveals, route
+
+log = logging.getLogger("caretrace.custody")
+
+
+class FileClosures:
+    """The routes by which the operator corrects who can read a file."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._closures, self._files = services.clearance.closures, services.clearance.other_files
+
+    @route(operations.CHANGE_FREEZE.name, reveals=Reveals.REGISTRATION, body=JSON.of(FreezeChange))
+    async def freeze(self, request: Request) -> Freezes:
+        """Close a file for everybody at once, or end this member's freeze. The answer has the file's freezes."""
+        wish = await read_body(request, FreezeChange)
+        did, cause = (
+            known_patient(self._services, wish.patient),
+            cause_of(self._services, request, wish.by, wish.reason),
+        )
+        await self._closures.freeze(did, cause, is_frozen=wish.frozen)
+        log.warning("%s has %s the file %s", cause.by, "frozen" if wish.frozen else "opened", wish.patient)
+        return self._shown(await in_thread(self._closures.freezes, did, reads_only=True))
+
+    @route(operations.FREEZES.name, reveals=Reveals.REGISTRATION)
+    async def freezes(self) -> Freezes:
+        """The files that any member has frozen, the newest first."""
+        return self._shown(await in_thread(self._closures.frozen_files, reads_only=True))
+
+    def _shown(self, found: list[StoredClosure]) -> Freezes:
+        return Freezes(
+            freezes=[
+                Freeze(
+                    patient=encode_did(each.signed.closure.subject),
+                    member=present_name(each.signed.closure.member, self._services.ledger.state),
+                    time=show_time_ms(each.signed.closure.time_ms),
+                    by=each.cause.by if each.cause else None,
+                    reason=each.cause.reason if each.cause else None,
+                    not_told=sorted(each.owed_to),
+                )
+                for each in found
+            ]
+        )
+
+    @route(operations.UNDO_CLAIM.name, reveals=Reveals.IDENTITY, body=JSON.of(WrongClaim))
+    async def undo_claim(self, request: Request) -> UndoneClaim:
+        """Freeze a file that the wrong person has claimed. Without a ``patient``, register a new one without a key.
+
+        Then give it the number and the records with ``POST /v1/patient-numbers/moves``. Both can be repeated.
+        """
+        services, wish = self._services, await read_body(request, WrongClaim)
+        right = known_patient(services, wish.patient) if wish.patient else None
+        number = await in_thread(services.patient_search.names.whole_number, one_line(wish.number))
+        wrong, moved_to = await in_thread(self._wrongly_claimed, number, right)
+        await self._closures.freeze(wrong, cause_of(services, request, wish.by, wish.reason))
+        try:
+            right = moved_to or right or await services.registrar.register_in_place_of(wrong)
+        except RegistrationError as error:
+            detail, hint = f"the file is frozen, but {error}", "run it again, or name the right patient with --to"
+            raise ProblemError(503 if error.is_passing else 409, error.code, detail, hint=hint) from None
+        return UndoneClaim(number=number, frozen=encode_did(wrong), patient=encode_did(right))
+
+    def _wrongly_claimed(self, number: str, right: bytes | None) -> tuple[bytes, bytes | None]:
+        """Return the claimed file of a number, and where the number is now if an earlier request has moved it."""
+        state, numbers = self._services.ledger.state, self._services.patient_numbers
+        owner, moves = numbers.owner(number), numbers.moves(number)
+        if owner is None:
+            raise ProblemError(404, "patient.unknown", "this hospital knows no patient by this number", field="number")
+        is_target = owner == right or (right is None and is_unclaimed(state, owner))
+        if is_target and moves and CLAIMS.get(state, moves[-1].source) and self._closures.freezes(moves[-1].source):
+            return moves[-1].source, owner
+        if owner == right or CLAIMS.get(state, owner) is None:
+            detail = "this number's file is the right patient's, or nobody has claimed it"
+            hint = "for a number that was linked to the wrong patient, use caretrace patient move-number"
+            raise ProblemError(409, "claim.none", detail, field="number", hint=hint)
+        return owner, None
+
+    @route(operations.OTHER_FILES.name, reveals=Reveals.REGISTRATION)
+    async def other_files(self, patient: PatientDid) -> OtherFileList:
+        """The files that may be the same person's as this one. Their exclusions apply to it."""
+        state = self._services.ledger.state
+        known = await in_thread(self._files.relations, known_patient(self._services, patient), reads_only=True)
+        separated = dict(known.separated)
+        files = [
+            OtherFile(
+                patient=encode_did(did),
+                member=present_name(person.member, state),
+                separated_by=separated[did].by if did in separated else None,
+            )
+            for did in known.namesakes
+            if (person := PEOPLE.get(state, did))
+        ]
+        return OtherFileList(patient=patient, files=files, unanswered=sorted(known.unanswered))
+
+    @route(operations.SEPARATE_FILES.name, reveals=Reveals.REGISTRATION, body=JSON.of(Separation))
+    async def separate(self, request: Request) -> OtherFileList:
+        """Note that one of these files is another person's. Its exclusions then no longer apply, for good."""
+        wish = await read_body(request, Separation)
+        did, other = (known_patient(self._services, each) for each in (wish.patient, wish.other))
+        known = await in_thread(self._files.relations, did, reads_only=True)
+        if other not in known.namesakes:
+            detail, hint = (
+                "this hospital does not take these two files for one person's",
+                "list them: caretrace patient other-files",
+            )
+            raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
+        if other in known.possible_files:
+            new = other, cause_of(self._services, request, wish.by, wish.reason)
+            await in_thread(self._files.change, did, lambda now: replace(now, separated=(*now.separated, new)))
+            log.warning("%s says that %s and %s are different people", new[1].by, wish.patient, wish.other)
+        return await self.other_files(wish.patient)

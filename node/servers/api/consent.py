@@ -1,0 +1,454 @@
+"""The routes about consents: lists, checks, drafts, care teams, rules by label, and requests for a consent."""
+
+from functools import partial
+from itertools import islice
+from typing import Annotated
+
+from fastapi import Path, Query, Request
+from msgspec import UNSET
+
+from caretrace.answers.consent import (
+    CareTeam,
+    CareTeams,
+    Consent,
+    ConsentPage,
+    ConsentRequest,
+    ConsentRequestPage,
+    DraftTrial,
+    LabelKeeper,
+    LabelTag,
+    ReadCheck,
+    ReadsCheck,
+    RefusedRead,
+    SealedLabelRule,
+    SensitiveRecord,
+    SensitiveRecords,
+    TriedRead,
+)
+from caretrace.keys.did import parse_did
+from caretrace.operations import consent as operations
+from caretrace.operations.consent import Check
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.ids import IdKind, consent_or_exclusion
+from caretrace.protocol.refusals import REFUSALS
+from caretrace.protocol.transaction import METHODS
+from node.hospital.ehr.gap_messages import Question
+from node.hospital.member.threads import in_thread
+from node.hospital.records.access import WAITS, why_waits
+from node.hospital.records.labels import SEALED_RULE
+from node.hospital.records.sensitive import current_records, find_topics
+from node.hospital.services import Services, words_in
+from node.ledger.contracts.entries import CONSENTS, RECORDS, present_name
+from node.ledger.contracts.rule import ContractError
+from node.ledger.views.access import check_consent, check_for_study, check_reads
+from node.ledger.views.consent import (
+    draft,
+    list_care_teams,
+    list_consents,
+    list_requests,
+    show_care_team,
+    show_consent,
+    show_request,
+    try_draft,
+)
+from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
+from node.servers.api import authorization
+from node.servers.api.authorization import seen
+from node.servers.api.delegates import (
+    consent_viewer,
+    excluded_caller,
+    is_hidden,
+    refuse_excluded,
+    refuse_limited,
+    seen_consents,
+    withheld,
+)
+from node.servers.api.record import custody_problems
+from node.servers.api.responses import (
+    Before,
+    BeforeNumber,
+    Limit,
+    PatientDid,
+    ProblemError,
+    QueryDid,
+    ShortLimit,
+    TypedId,
+    decode_json,
+    found,
+    hint_of,
+    next_after,
+    not_found,
+    person,
+    typed,
+    words_of,
+)
+from node.servers.api.routes import (
+    JSON,
+    OFFICER,
+    PACKED,
+    WHOLE_LEDGER,
+    Reveals,
+    filtered,
+    route,
+)
+from node.servers.api.study import check_with_sealed_rule
+from node.servers.api.trail import named
+
+# --- Consents and care teams ------------------------------------------------------------------------------------------
+
+TRIED_PER_TURN = 20
+_DRAFTED = {kind: METHODS[f"consent.{kind}"].form for kind in ("grant", "exclude")}
+
+
+class Consents:
+    """The routes about consents. None of them writes."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+        self._genesis = services.genesis
+        self._held = services.held
+        self._wholes = services.wholes
+        self._labels = services.labels
+        self._waiting = services.waiting
+        self._wall_ms = services.wall_ms
+
+    @property
+    def _time_s(self) -> int:
+        return self._ledger.head.header.time_ms // 1000
+
+    @route(
+        operations.CONSENTS.name,
+        reveals=Reveals.CONSENTS,
+        people=authorization.patient_or_deciders,
+        view=filtered("patient"),
+    )
+    async def consents(
+        self, request: Request, patient: PatientDid, before: Before = "", limit: Limit = LIST_LENGTH_MAX
+    ) -> ConsentPage:
+        """A patient's consents and exclusions, the newest first, a page at a time."""
+        state, did = self._ledger.state, person(patient, "patient")
+        last = known_consent(state, before) if before else None
+        keep = seen_consents(request, self._services, did)
+        entry = None if last is None else CONSENTS.get(state, last)
+        # Attack: ``before`` names another patient's consent, to list theirs.
+        if last and entry and (entry.patient != did or (keep and not keep(last))):
+            raise not_found("consent", "consent.not_found")
+        listed = list_consents(
+            state, did, self._time_s, limit + 1, last, keep, excluded_caller(request, self._services, did)
+        )
+        await self._name_labels(did, listed)
+        return ConsentPage(consents=listed[:limit], next=next_after(listed, limit, lambda each: each.consent))
+
+    @route(operations.CONSENT.name, reveals=Reveals.CONSENTS, people=authorization.patient_of_consent)
+    async def consent(self, request: Request, consent: TypedId) -> Consent:
+        """A consent (c-…) or an exclusion (x-…)."""
+        state = self._ledger.state
+        raw = known_consent(state, consent)
+        shown = show_consent(state, raw, self._time_s, consent_viewer(request, self._services, raw))
+        assert shown is not None, "it is known"
+        await self._name_labels(person(shown.patient, "patient"), [shown])
+        return shown
+
+    async def _name_labels(self, patient: bytes, consents: list[Consent]) -> None:
+        """Add the names of its labels to each provision, as far as this member can read the tags."""
+        provisions = [each.provision for each in consents]
+        for provision in provisions:
+            provisions += provision.provisions
+        tags = await in_thread(self._labels.known_tags, patient, reads_only=True)
+        names = {tag.hex(): label for label, tag in tags.items()}
+        for provision in provisions:
+            provision.labels = [names[tag] for tag in provision.tags if tag in names]
+
+    @route(
+        operations.CARE_TEAMS.name,
+        reveals=Reveals.CONSENTS,
+        people=authorization.patient_or_team_keepers,
+        offices=[OFFICER],
+        view=filtered("patient"),
+    )
+    async def care_teams(self, request: Request, patient: PatientDid) -> CareTeams:
+        """A patient's care teams that are not empty."""
+        state = self._ledger.state
+        teams = list_care_teams(state, person(patient, "patient"), seen(request, state, "team"))
+        return CareTeams(care_teams=teams)
+
+    @route(operations.CARE_TEAM.name, reveals=Reveals.CONSENTS, people=authorization.parties_of_team)
+    async def care_team(self, team: TypedId) -> CareTeam:
+        """The members of a care team (t-…)."""
+        raw = typed(IdKind.TEAM, team, "team")
+        return found(show_care_team(self._ledger.state, raw), "care team", "team.not_found")
+
+    @route(
+        operations.CHECK_READ.name,
+        reveals=Reveals.CONSENTS,
+        people=authorization.askers_of_check,
+        with_login="any app",
+        view=WHOLE_LEDGER,
+        body=JSON.of(Check),
+    )
+    async def check(self, request: Request) -> ReadCheck | ReadsCheck:
+        """Whether this would be permitted now; for the patient, also by which provision and why.
+
+        A holder of the record also checks its other categories, labels and days. It takes up to 512 ``records``.
+        """
+        asked = decode_json(await request.body(), Check)
+        if asked.records or asked.case or not asked.record:
+            return await self._check_reads(asked)
+        raw = typed(IdKind.RECORD, asked.record, "record")
+        entry = RECORDS.get(self._ledger.state, raw)
+        is_for_patient = bool(asked.asker) and entry is not None and person(asked.asker, "as") == entry.patient
+        if bool(asked.purpose) is bool(asked.study) or (asked.study and asked.action != "read"):
+            raise ProblemError(400, "request.invalid", "name either a purpose or a study", field="purpose")
+        if entry is not None and asked.study:
+            refuse_excluded(request, self._services, entry.patient)
+        if await is_hidden(request, self._services, raw):
+            raise withheld()
+        # The explanation describes the provision that decides, and the conditions that others lack.
+        is_for_patient &= entry is not None and not excluded_caller(request, self._services, entry.patient)
+        question = (self._ledger.state, person(asked.requester, "requester"), raw)
+        await self._wholes.refresh_for([raw])
+        known = None if entry is None else await in_thread(self._held.known, raw, reads_only=True)
+        if asked.study:
+            study = typed(IdKind.STUDY, asked.study, "study")
+
+            def check(state: StateReader) -> ReadCheck:
+                about = (*question[1:], study, self._time_s)
+                return check_for_study(state, *about, known=known, is_for_patient=is_for_patient)
+
+            shown = check_with_sealed_rule(self._services, study, None if entry is None else entry.patient, check)
+        else:
+            about = (asked.purpose, self._time_s)
+            shown = check_consent(*question, *about, action=asked.action, known=known, is_for_patient=is_for_patient)
+        if shown.decision == "permit" and await self._is_closed_to(question[1], raw):
+            code = "consent.denied"
+            shown = ReadCheck(decision="deny", code=code, message=words_of(code), hint=hint_of(code))
+        if shown.decision == "permit":
+            await self._deny_if_waiting(shown, question[1], raw)
+        shown.height = self._ledger.head.header.height
+        return shown
+
+    async def _check_reads(self, asked: Check) -> ReadsCheck:
+        if (
+            asked.record
+            or asked.study
+            or asked.asker
+            or asked.action != "read"
+            or not (asked.purpose and asked.records)
+        ):
+            detail = "give a record; or records with requester, purpose, and perhaps case"
+            raise ProblemError(400, "request.invalid", detail, field="records")
+        requester, head = person(asked.requester, "requester"), self._ledger.head.header
+        records = [typed(IdKind.RECORD, text, "records") for text in dict.fromkeys(asked.records)]
+        case = typed(IdKind.CASE, asked.case, "case") if asked.case else None
+        await self._wholes.refresh_for(records)
+        about = (asked.purpose, max(head.time_ms, self._wall_ms()), self._held.known, case)
+        refused = await in_thread(lambda: check_reads(self._ledger.state, requester, records, *about), reads_only=True)
+        refused |= {each: "consent.denied" for each in records if await self._is_closed_to(requester, each)}
+        shown = [
+            RefusedRead(record=IdKind.RECORD.id(record), code=code, message=words_of(code), hint=hint_of(code))
+            for record, code in refused.items()
+        ]
+        return ReadsCheck(refused=shown, height=head.height)
+
+    async def _is_closed_to(self, requester: bytes, record: bytes) -> bool:
+        """Tell whether the requester is a guardian of the record's patient, and its holder keeps it from them."""
+        entry, limits = RECORDS.get(self._ledger.state, record), self._services.guardian_limits
+        return entry is not None and record in (await limits.closed_to(requester, entry.patient)).records
+
+    async def _deny_if_waiting(self, shown: ReadCheck, requester: bytes, record: bytes) -> None:
+        """Turn a permit into a denial if the patient must wait until a clinician has explained a record."""
+        until_ms = await self._waiting.delay(requester, record)
+        if until_ms is not None:
+            entry = RECORDS.get(self._ledger.state, record)
+            assert entry is not None, "what is permitted is a record"
+            shown.decision, shown.code = "deny", WAITS
+            shown.message, shown.hint = why_waits(entry.custodian, until_ms), REFUSALS[WAITS].hint
+
+    @route(operations.TRY_DRAFT.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders, body=PACKED)
+    async def try_draft(
+        self, request: Request, patient: PatientDid, kind: Annotated[str, Query(pattern="^(grant|exclude)$")]
+    ) -> DraftTrial:
+        """The results that a draft of ``consent.grant`` or ``consent.exclude`` would have had on past requests."""
+        did, head = person(patient, "patient"), self._ledger.head.header
+        await refuse_limited(request, self._services, did)
+        try:
+            arguments = _DRAFTED[kind].decode(await request.body())
+            state = draft(self._ledger.state, head, self._genesis, did, arguments)
+        except DecodeError as error:
+            raise ProblemError(400, error.code, str(error)) from None
+        except ContractError as error:
+            raise ProblemError(
+                422, error.code, REFUSALS[error.code].text(error.data), field=error.field, hint=hint_of(error.code)
+            ) from None
+        readings = try_draft(self._ledger, state, did, self._held.known)
+        tried: list[TriedRead] = []
+        # In turns, because details of records are read from the disk, and a long trail must not delay agreement.
+        while some := await in_thread(lambda: list(islice(readings, TRIED_PER_TURN)), reads_only=True):
+            tried += some
+        return DraftTrial(readings=tried, height=head.height)
+
+
+def known_consent(state: StateReader, consent: str) -> bytes:
+    """Read the id of an existing consent (c-…) or exclusion (x-…)."""
+    kind = consent_or_exclusion(consent)
+    raw = typed(kind, consent, "consent")
+    entry = CONSENTS.get(state, raw)
+    if entry is None or entry.kind is not kind:
+        raise not_found("consent", "consent.not_found")
+    return raw
+
+
+# --- Rules by label ---------------------------------------------------------------------------------------------------
+
+PREVIEWED_PER_TURN = 200
+Code = Annotated[str, Query(max_length=32)]
+
+
+class LabelRules:
+    """The routes that turn a sensitivity into the tags by which a rule names it, and that show its records."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._labels = services.labels
+
+    @route(operations.LABEL_TAG.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders)
+    async def label(self, request: Request, patient: PatientDid, sensitivity: Code) -> LabelTag:
+        """The tag of a sensitivity under the patient's label key. ``/v1/label-rules`` covers all hospitals' keys.
+
+        ``not_covered`` are the members whose labels cannot be compared with this tag.
+        A grant with it opens none of their records. A consent must also name the labels that this one includes. A
+        hospital from which the patient hides a topic refuses, unless a delegate is there.
+        """
+        # Attack: a delegate asks for the tags of each label, and compares them with those of a hidden record.
+        refuse_excluded(request, self._services, person(patient, "patient"))
+        with custody_problems():
+            tagged = await self._labels.for_rule(person(patient, "patient"), sensitivity)
+        return LabelTag(
+            patient=patient, sensitivity=sensitivity, tag=tagged.tag.hex(), not_covered=list(tagged.strange)
+        )
+
+    @route(operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders)
+    async def label_keeper(self, patient: PatientDid) -> LabelKeeper:
+        """The member that writes the tags of a patient's rules by label, and the key to which questions are sealed."""
+        with custody_problems():
+            keeper = self._labels.keeper(person(patient, "patient"))
+        return LabelKeeper(patient=patient, member=keeper.name, encryption_key=keeper.encryption_key.hex())
+
+    @route(
+        operations.SEAL_LABEL_RULE.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders, body=PACKED
+    )
+    async def label_rule(self, request: Request, patient: PatientDid) -> SealedLabelRule:
+        """Pass a sealed question about a rule by label to the patient's hospital, and return its sealed answer.
+
+        The body is the question, as MessagePack bytes.
+        """
+        refuse_excluded(request, self._services, person(patient, "patient"))
+        try:
+            sealed = SEALED_RULE.decode(await request.body())
+        except DecodeError as error:
+            raise ProblemError(400, error.code, str(error)) from None
+        with custody_problems():
+            answer = await self._labels.write_rule(person(patient, "patient"), sealed)
+        return SealedLabelRule(patient=patient, answer=answer.hex())
+
+    @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=authorization.patient_or_readers)
+    async def sensitive_records(self, request: Request, patient: PatientDid) -> SensitiveRecords:
+        """A patient's sensitive records, the newest first, with the topics whose exclusion would shut each.
+
+        Only the patient's own hospital can read the labels of all hospitals, so only its node answers.
+        """
+        services, did = self._services, person(patient, "patient")
+        await refuse_limited(request, services, did)
+        with custody_problems():
+            if (keeper := services.labels.keeper(did).name) != services.custodian.member:
+                detail, hint = "only the patient's own hospital can read all labels", f"ask the node of {keeper}"
+                raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
+            denials, not_covered = await services.labels.denials(did)
+        gaps, _ = await services.gaps.find(did, Question(is_own=authorization.is_patients(request, did)))
+        state, known = services.ledger.state, services.held.knowledge().known
+        if request.scope.get("asked") is None:
+            await services.listings.note(did, None)
+        records, shown, clear = current_records(state, did), list[SensitiveRecord](), services.clearance.for_request()
+
+        def is_open(record: tuple[bytes, object]) -> bool:
+            """The topics of a frozen file, or of a misfiled record, may be another person's."""
+            return not clear(record[0], None).closed
+
+        # In turns, so that a large file does not delay agreement.
+        while some := await in_thread(lambda: dict(islice(records, PREVIEWED_PER_TURN)), reads_only=True):
+            topics = await in_thread(find_topics, state, filter(is_open, some.items()), denials, known, reads_only=True)
+            # The topic of a result that waits for a conversation would tell the patient the result.
+            waits = await services.waiting.until(list(topics))
+            shown += [
+                SensitiveRecord(
+                    record=IdKind.RECORD.id(record),
+                    custodian=present_name(some[record].custodian, state),
+                    category=some[record].category,
+                    topics=topics[record],
+                )
+                for record, until_ms in zip(topics, waits, strict=True)
+                if until_ms is None
+            ]
+        return SensitiveRecords(records=shown, not_covered=list(not_covered), incomplete=gaps or UNSET)
+
+
+# --- Requests for a consent -------------------------------------------------------------------------------------------
+
+RequestId = Annotated[str, Path(max_length=64, description=f"request id, {IdKind.REQUEST.prefix}…")]
+Open = Annotated[bool, Query(alias="open", description="only those that can be answered")]
+
+
+class ConsentRequests:
+    """The routes about requests for a consent. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+
+    @route(
+        operations.REQUESTS.name,
+        reveals=Reveals.CONSENTS,
+        people=authorization.parties_of_requests,
+        view=filtered("patient", "practitioner"),
+    )
+    async def requests(
+        self,
+        request: Request,
+        patient: QueryDid = "",
+        practitioner: QueryDid = "",
+        is_open: Open = False,
+        before: BeforeNumber | None = None,
+        limit: ShortLimit = PAGE_LENGTH_MAX,
+    ) -> ConsentRequestPage:
+        """The requests to a patient, or those by a practitioner, the newest first, a page at a time."""
+        if bool(patient) is bool(practitioner):
+            raise ProblemError(400, "request.invalid", "name a patient or a practitioner", field="patient")
+        did = person(patient or practitioner, "patient" if patient else "practitioner")
+        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        keep = seen(request, state, "request")
+        listing = partial(list_requests, state, did, time_ms, before=before, limit=limit, is_open=is_open, keep=keep)
+        # A filter reads the whole list.
+        listed, following = await in_thread(listing, reads_only=True) if keep else listing()
+        return ConsentRequestPage(requests=[self._told(each) for each in listed], next=following)
+
+    @route(operations.REQUEST.name, reveals=Reveals.CONSENTS, people=authorization.parties_of_request)
+    async def request(self, request: RequestId) -> ConsentRequest:
+        """One request, and the practitioner's reason if it was sealed to this node's member."""
+        shown = show_request(
+            self._ledger.state, typed(IdKind.REQUEST, request, "request"), self._ledger.head.header.time_ms
+        )
+        if shown is None:
+            raise not_found("request for a consent", "request.not_found")
+        return self._told(shown)
+
+    def _told(self, shown: ConsentRequest) -> ConsentRequest:
+        """Add the name, the role and the reason of the practitioner."""
+        people = {"patient": parse_did(shown.patient), "practitioner": parse_did(shown.practitioner)}
+        _, shown.words = words_in(self._services, bytes.fromhex(shown.transaction), shown.height, **people)
+        shown.actor = shown.practitioner
+        return named(self._services, shown, shown.practitioner, shown.member)

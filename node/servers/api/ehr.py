@@ -1,0 +1,230 @@
+"""The operator's routes about the source: its status, its problems, single files, and Bulk Data exports."""
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Annotated
+
+import msgspec
+from fastapi import Query, Request
+
+from caretrace.answers.source import (
+    ExportedPatient,
+    SourceFile,
+    SourceProblem,
+    SourceProblems,
+    SourceStatus,
+    Withdrawals,
+)
+from caretrace.keys.did import encode_did
+from caretrace.operations import source as operations
+from caretrace.operations.source import DeletedResources, FileToPull, ResourceName
+from caretrace.protocol.ids import IdKind
+from node.formats.fhir.patient_matching import one_line
+from node.hospital.ehr.adt import owner_of
+from node.hospital.ehr.ehr import NAME, EhrError, name_of
+from node.hospital.ehr.ingest import NEW
+from node.hospital.ehr.inventories import ExportReport, Inventory
+from node.hospital.ehr.merges import UNMERGED
+from node.hospital.ehr.progress import Problem
+from node.hospital.member.threads import in_thread
+from node.hospital.people.unclaimed import RegistrationError
+from node.hospital.services import Services
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api.ledger import all_refused
+from node.servers.api.patient_index import known_patient
+from node.servers.api.record import custody_problems
+from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_of, read_body, typed, words_of
+from node.servers.api.routes import BINARY, JSON, Reveals, route
+
+EXPORT_BYTES_MAX = 160 << 20
+UNCLEAR = "record.unclear"
+Who = Annotated[str, Query(max_length=512, description="the hospital's number of the patient, or their DID")]
+
+
+class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
+    """A patient's resources from an export of the EHR."""
+
+    name: ResourceName
+    patient: bytes = b""
+    resources: Annotated[list[bytes], msgspec.Meta(max_length=4096)] = []
+    registers: bool = True
+    inventory: Inventory | None = None
+    survivor: bytes = b""
+
+
+class SourceRoutes:
+    """The routes of ``caretrace source``."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's source."""
+        self._services, self._source = services, services.source
+
+    @route(operations.SOURCE.name, reveals=Reveals.NOTHING)
+    async def source(self) -> SourceStatus:
+        """Whether the node can read the EHR, and how far behind it is."""
+        source = self._source
+        await source.progress.load()
+        figures, received_ms = source.figures(), source.admissions.received_ms
+        return SourceStatus(
+            fhir=source.ehr.base or None,
+            outage=source.ehr.outage or None,
+            answered=show_time_ms(source.ehr.answered_ms) if source.ehr.answered_ms else None,
+            mllp=None if source.settings.mllp == "off" else source.settings.mllp,
+            last_message=None if received_ms is None else show_time_ms(received_ms),
+            followed=figures.followed,
+            waiting=figures.waiting,
+            delay_seconds=round(figures.delay_s),
+            problems=figures.problems,
+        )
+
+    @route(operations.PROBLEMS.name, reveals=Reveals.IDENTITY)
+    async def source_problems(self, limit: Annotated[int, Query(ge=1, le=10_000)] = 200) -> SourceProblems:
+        """The entries of the EHR that were not filed, and the messages that were refused, the newest first."""
+        found = await self._source.problems()
+        return SourceProblems(problems=[await self._shown(*each) for each in found[:limit]], count=len(found))
+
+    @route(operations.COPIED_FILE.name, reveals=Reveals.IDENTITY)
+    async def source_file(self, patient: Who) -> SourceFile:
+        """How far a patient's file is copied."""
+        return await self._file(await self._patient(patient))
+
+    @route(operations.PULL_FILE.name, reveals=Reveals.IDENTITY, body=JSON.of(FileToPull), status=202)
+    async def pull_file(self, request: Request) -> SourceFile:
+        """Have the file of a ``patient`` compared with the EHR now. ``answers`` has ``new`` or a record by entry.
+
+        ``other_person`` takes a number out of the file, and withdraws the records that came from its patient.
+        """
+        wish = await read_body(request, FileToPull)
+        patient = await self._patient(wish.patient)
+        if wish.other_person:
+            await self._separate(patient, one_line(wish.other_person))
+        elif not wish.answers and not self._source.pulls.kinds:
+            raise ProblemError(409, "source.off", "source.fhir is not set in config.toml", hint=hint_of("source.off"))
+        if code := await self._source.pulls.obstacle(patient):
+            raise ProblemError(409, code, words_of(code), hint=hint_of(code))
+        asked = {each.entry for each in (await self._source.progress.of(patient)).problems if each.code == UNCLEAR}
+        for entry, answer in wish.answers.items():
+            if entry not in asked:
+                raise ProblemError(400, "request.invalid", f"there is no question about {entry}", field="answers")
+            if answer != NEW:
+                typed(IdKind.RECORD, answer, "answers")
+        await self._source.request(patient, wish.answers)
+        return await self._file(patient)
+
+    @route(operations.FILE_EXPORT.name, reveals=Reveals.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
+    async def take_export(self, request: Request) -> ExportedPatient:
+        """File one patient's part of a Bulk Data export. Doing it again changes nothing.
+
+        The body is a MessagePack map: ``name`` is ``Patient/id``, and ``patient`` and ``resources`` are lines of the
+        export. With ``registers`` false, the node registers no patient without a key.
+        ``survivor`` is the line of the Patient into which this one was merged. An ``inventory`` has the
+        ``names`` of all their resources in the export, so that the node finds the ``missing`` ones.
+        """
+        try:
+            stated = msgspec.msgpack.decode(await request.body(), type=ExportedFile)
+        except (ValueError, RecursionError) as error:
+            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+        if busy := self._services.refusal_of_bulk(()):
+            raise all_refused(busy)
+        resources = await in_thread(lambda: {name_of(each): each for each in stated.resources})
+        if not all(map(NAME.fullmatch, resources)):
+            raise ProblemError(400, "request.invalid", "each resource needs a type and an id", field="resources")
+        with self._as_problems():
+            done = await self._source.exports.take(
+                stated.name,
+                stated.patient,
+                resources,
+                stated.inventory,
+                registers=stated.registers,
+                survivor=stated.survivor,
+            )
+        return ExportedPatient(
+            patient=encode_did(done.patient) if done.patient else None,
+            standing=done.standing,
+            results=dict(Counter(done.tally.answers.values())),
+            problems=len(done.tally.problems),
+        )
+
+    @route(operations.REPORT_EXPORT.name, reveals=Reveals.NOTHING, body=JSON.of(ExportReport))
+    async def take_report(self, request: Request) -> SourceStatus:
+        """Note what an export covers, and its ``failures``. Readers see these as gaps until an export repeats them."""
+        report = await read_body(request, ExportReport)
+        with self._as_problems():
+            await self._source.exports.inventories.report(report)
+        return await self.source()
+
+    @route(operations.WITHDRAW_DELETED.name, reveals=Reveals.NOTHING, body=JSON.of(DeletedResources))
+    async def take_deletions(self, request: Request) -> Withdrawals:
+        """Withdraw the records of the deleted resources in ``names``, also those that came from ``system``."""
+        stated = await read_body(request, DeletedResources)
+        with self._as_problems():
+            return Withdrawals(withdrawn=await self._source.exports.delete(stated.names, stated.system))
+
+    async def _separate(self, patient: bytes, typed_text: str) -> None:
+        system = self._source.system
+        number = f"|{typed_text}" if NAME.fullmatch(typed_text) else f"{system}|{typed_text.removeprefix(f'{system}|')}"
+        if await self._source.pulls.numbers_of(patient) == (number,):
+            detail, hint = f"{typed_text} is the file's only number", "use: caretrace patient move-number"
+            raise ProblemError(400, "request.invalid", detail, field="other_person", hint=hint)
+        with self._as_problems():
+            if not await self._source.merges.separate(patient, [number], is_checked=True):
+                detail = f"the file has nothing of a patient {typed_text}"
+                raise ProblemError(400, "request.invalid", detail, field="other_person")
+
+    @contextmanager
+    def _as_problems(self) -> Iterator[None]:
+        self._require_system()
+        try:
+            with custody_problems():
+                yield
+        except (EhrError, RegistrationError) as error:
+            raise ProblemError(503, error.code, str(error), retry_after_s=RETRY_AFTER_S) from None
+
+    def _require_system(self) -> None:
+        if not self._source.system:
+            detail = "patient_number_system is not set in config.toml"
+            raise ProblemError(409, "source.off", detail, hint=hint_of("source.off"))
+
+    async def _patient(self, text: str) -> bytes:
+        self._require_system()
+        system, typed_text = self._source.system, one_line(text)
+        if typed_text.startswith("did:"):
+            patient: bytes | None = known_patient(self._services, typed_text)
+        else:
+            number = f"{system}|{typed_text.removeprefix(f'{system}|')}"
+            patient = await in_thread(owner_of, self._services.patient_numbers, [number])
+        if patient is None or not await self._source.pulls.numbers_of(patient):
+            detail = f"no patient here is {typed_text} and has a number of the system {system}"
+            hint = "link the number to the patient: caretrace patient name NUMBER --patient PATIENT"
+            raise ProblemError(404, "patient.unknown", detail, field="patient", hint=hint)
+        return patient
+
+    async def _file(self, patient: bytes) -> SourceFile:
+        source = self._source
+        left, copies = await source.pulls.due(patient), await source.progress.copies(patient)
+        return SourceFile(
+            patient=encode_did(patient),
+            number=await self._number(patient) or "",
+            copied=sum(not each.is_withdrawn for each in copies.entries.values()),
+            left=left or [],
+            failure=source.pulls.failures.get(patient),
+            problems=[await self._shown(patient, each) for each in (await source.progress.of(patient)).problems],
+        )
+
+    async def _number(self, patient: bytes | None) -> str | None:
+        numbers = await self._source.pulls.numbers_of(patient) if patient else ()
+        if patient and len(numbers) > 1:
+            numbers = (*numbers, *{(await self._source.progress.copies(patient)).number} & {*numbers})
+        return numbers[-1].partition("|")[2] if numbers else None
+
+    async def _shown(self, patient: bytes | None, problem: Problem) -> SourceProblem:
+        return SourceProblem(
+            patient=encode_did(patient) if patient else None,
+            number=await self._number(patient),
+            entry=problem.entry,
+            code=problem.code,
+            detail=problem.detail,
+            since=show_time_ms(problem.time_ms),
+            candidates=[*problem.candidates] if problem.code in (UNCLEAR, UNMERGED) else [],
+        )

@@ -1,0 +1,190 @@
+"""The routes about emergencies: who opened them, their reason in words, and pending reviews."""
+
+import re
+from functools import partial
+from typing import Annotated
+
+from fastapi import Path, Query, Request
+
+from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFile, LinkedFiles, RefusedEmergency
+from caretrace.operations import emergency as operations
+from caretrace.protocol.emergency import NUMBER_DIGITS, OpenEmergency
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.refusals import explain
+from caretrace.protocol.transaction import decode_transaction
+from node.hospital.member.threads import in_thread
+from node.hospital.services import Services, words_in
+from node.ledger.contracts.emergency import CASE_COUNTS, CASES, EmergencyEntry, load_case_place, permits
+from node.ledger.contracts.entries import MEMBERS, PEOPLE
+from node.ledger.contracts.signers import load_speaker
+from node.ledger.views.emergency import list_cases, show_case
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, show_id, show_time_ms
+from node.servers.api import authorization
+from node.servers.api.authorization import seen
+from node.servers.api.responses import (
+    BeforeNumber,
+    ProblemError,
+    QueryDid,
+    ShortLimit,
+    TypedId,
+    hint_of,
+    not_found,
+    person,
+    typed,
+)
+from node.servers.api.routes import (
+    OFFICER,
+    Reveals,
+    filtered,
+    route,
+)
+from node.servers.api.trail import named
+
+Open = Annotated[bool, Query(alias="open", description="only those without a review")]
+Number = Annotated[str, Path(max_length=128, description="the number that the refusal names, or its transaction")]
+NUMBER_MS = 3600 * 1000
+"""How long the number of a refused emergency can be looked up."""
+_NUMBER = re.compile(f"[0-9a-f]{{{NUMBER_DIGITS},64}}")
+# People say "oh" for zero on the telephone, and write 1 like a letter.
+_MISHEARD = str.maketrans("oil", "011")
+
+
+class Emergencies:
+    """The routes about emergencies. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+        self._custodian = services.custodian
+        self._linked = services.linked
+        self._wall_ms = services.wall_ms
+
+    @route(
+        operations.EMERGENCIES.name,
+        reveals=Reveals.TRAIL,
+        people=authorization.owner_of_trail,
+        offices=[OFFICER],
+        view=filtered("patient", "practitioner", "member", is_own_by_default=True),
+    )
+    async def cases(
+        self,
+        request: Request,
+        patient: QueryDid = "",
+        practitioner: QueryDid = "",
+        member: Annotated[str, Query(max_length=32)] = "",
+        is_open: Open = False,
+        before: BeforeNumber | None = None,
+        limit: ShortLimit = PAGE_LENGTH_MAX,
+    ) -> EmergencyPage:
+        """The emergencies about a person or a member, the newest first; without either, about this node's member."""
+        if sum(map(bool, (patient, practitioner, member))) > 1:
+            raise ProblemError(400, "request.invalid", "name a patient, a practitioner or a member", field="member")
+        if patient or practitioner:
+            subject = person(patient or practitioner, "patient" if patient else "practitioner")
+        else:
+            entry = MEMBERS.get(self._ledger.state, member or self._custodian.member)
+            if entry is None:
+                raise not_found("member", "member.unknown")
+            subject = entry.organisation_key
+        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        keep = seen(request, state, "case")
+        listing = partial(list_cases, state, subject, time_ms, before=before, limit=limit, is_open=is_open, keep=keep)
+        # A filter reads the whole list.
+        found = await in_thread(listing, reads_only=True) if keep else listing()
+        found.cases, found.height = [self._named(each) for each in found.cases], self._ledger.head.header.height
+        return found
+
+    @route(operations.EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.parties_of_case, offices=[OFFICER])
+    async def case(self, case: TypedId) -> Emergency:
+        """One emergency, and its words if they were sealed to this node's member."""
+        raw, entry = self._found(case)
+        shown = show_case(self._ledger.state, raw, self._ledger.head.header.time_ms)
+        assert shown is not None, "it was found a moment ago"
+        said_by = {"patient": entry.patient, "practitioner": entry.practitioner}
+        shown.words_sealed, shown.words = words_in(self._services, entry.transaction, entry.height, **said_by)
+        return self._named(shown)
+
+    def _named(self, shown: Emergency) -> Emergency:
+        """Add the name and role of the person who opened an emergency, as trails show them."""
+        shown.actor = shown.practitioner
+        return named(self._services, shown, shown.practitioner, shown.member)
+
+    @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=authorization.physicians_of_case)
+    async def linked(self, case: TypedId) -> LinkedFiles:
+        """Other files of the patient in an open emergency, as far as this member or the patient's hospital knows them.
+
+        ``unanswered`` names the patient's hospital if it did not answer.
+        """
+        raw, entry = self._found(case)
+        if not permits(entry, self._wall_ms()):
+            raise ProblemError(403, "case.over", "this emergency has ended", hint=hint_of("case.over"))
+        others, unanswered = await self._linked.find(raw, entry)
+        people = {did: PEOPLE.get(self._ledger.state, did) for did in others}
+        files = [
+            LinkedFile(patient=show_id("patient", did), member=each.member) for did, each in people.items() if each
+        ]
+        return LinkedFiles(linked=files, unanswered=unanswered)
+
+    @route(operations.REFUSED_EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.practitioners)
+    async def refused(self, number: Number) -> RefusedEmergency:
+        """An emergency of the last hour that was refused for want of a second hospital: who asks about whom, and why.
+
+        The physician reads its number to a clinician elsewhere, who may then agree.
+        The number is the first 12 characters of the refused transaction.
+        """
+        digits = re.sub(r"[\s.-]", "", number.lower().translate(_MISHEARD))
+        # Attack: somebody tries short numbers, and learns who has emergencies.
+        if not _NUMBER.fullmatch(digits):
+            detail = f"the number of a refused emergency has {NUMBER_DIGITS} characters, each 0 to 9 or a to f"
+            raise ProblemError(400, "request.invalid", detail, field="number", hint="ask your colleague to repeat it")
+        for transaction in self._ledger.transactions_matching(digits, 2):
+            if shown := self._refused(transaction):
+                return named(self._services, shown, shown.actor, shown.member)
+        raise not_found("refused emergency", "emergency.number_unknown")
+
+    def _refused(self, transaction: bytes) -> RefusedEmergency | None:
+        place = self._ledger.locate(transaction)
+        if place is None or place[0] < self._ledger.history_from:
+            return None
+        outcome, time_ms = self._ledger.outcome(*place), self._ledger.header(place[0]).time_ms
+        if outcome.code != "emergency.second_needed" or time_ms + NUMBER_MS < self._wall_ms():
+            return None
+        # Read the call itself: after many refusals, the outcome no longer names the patient.
+        call = decode_transaction(self._ledger.block(place[0]).envelopes[place[1]])
+        arguments: OpenEmergency = call.arguments
+        speaker = load_speaker(self._ledger.state, call.body.signers[0])
+        assert speaker is not None, "only a known person is asked for a second hospital"
+        # A repeated agreement would be left over, and could reopen the emergency after its verdict.
+        if self._has_opened(speaker[0], arguments.patient, place[0]):
+            detail = "this number is used up: your colleague has opened the emergency"
+            hint = "for another emergency, they get a new number"
+            raise ProblemError(404, "emergency.number_unknown", detail, hint=hint)
+        return RefusedEmergency(
+            actor=show_id("practitioner", speaker[0]),
+            transaction=transaction.hex(),
+            time=show_time_ms(time_ms),
+            patient=show_id("patient", arguments.patient),
+            practitioner=show_id("practitioner", speaker[0]),
+            member=speaker[1].member,
+            reason=arguments.reason,
+            why=explain(outcome)[1],
+        )
+
+    def _has_opened(self, practitioner: bytes, patient: bytes, after_height: int) -> bool:
+        """Tell whether a practitioner has opened an emergency about a patient in a later block."""
+        state = self._ledger.state
+        for number in reversed(range(CASE_COUNTS.get(state, practitioner))):
+            entry = CASES.get(state, load_case_place(state, practitioner, number))
+            if entry is None or entry.height <= after_height:
+                return False
+            if entry.patient == patient:
+                return True
+        return False
+
+    def _found(self, case: str) -> tuple[bytes, EmergencyEntry]:
+        raw = typed(IdKind.CASE, case, "case")
+        entry = CASES.get(self._ledger.state, raw)
+        if entry is None:
+            raise not_found("emergency", "case.not_found")
+        return raw, entry

@@ -1,0 +1,484 @@
+"""Shows the ledger as a read-only HL7 FHIR R4 server: trails as AuditEvents, and consents as Consents.
+
+Audit systems can query it like an audit record repository (IHE ITI-81, Retrieve ATNA Audit Event), with the filters
+that ``node.formats.fhir.search`` supports. A short or empty page can still have a next page.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime
+from functools import partial
+from heapq import heappop, heappush
+from importlib.metadata import version
+from typing import Annotated, Any, NamedTuple
+from urllib.parse import urlencode
+
+import msgspec
+import trio
+from fastapi import Path, Query, Request
+from msgspec import UNSET
+from starlette.datastructures import QueryParams
+from starlette.responses import Response
+from typing_extensions import override
+
+from caretrace.answers.trail import TrailLine
+from caretrace.operations.consent import CONSENT_AS_FHIR
+from caretrace.protocol.ids import IdKind
+from node.formats.fhir.audit_event import bundle, event_id
+from node.formats.fhir.elements import FhirError, Names
+from node.formats.fhir.search import PAGE, SEARCHED, capabilities, check_filters, read_order, read_period_ms, spelt
+from node.hospital.services import Services
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
+from node.ledger.views.consent import show_as_fhir
+from node.ledger.views.members import show_member
+from node.ledger.views.rendering import chain, show_id, show_time_ms
+from node.ledger.views.trail import HIDDEN, Viewer, audit_for, audit_network
+from node.servers.api import authorization
+from node.servers.api.authorization import searched, viewer_of, whom
+from node.servers.api.consent import known_consent
+from node.servers.api.delegates import consent_viewer, excluded_caller, seen_consents, trail_viewer
+from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, fhir_content, typed
+from node.servers.api.routes import (
+    FORM,
+    Body,
+    Reveals,
+    Scopes,
+    filtered,
+    route,
+)
+from node.servers.api.trail import named, take_turns
+
+ONLY_FOR = "urn:caretrace:only-for"
+ENTRIES_MAX = 200
+LINES_MAX = 1000
+_PLACE = re.compile(r"([1-9]\d{0,17})\.(\d{1,6})", re.ASCII)
+
+CONSENTS_MAX = 1 << 40
+_FORM = "application/x-www-form-urlencoded"
+_EVENT = re.compile(r"[0-9a-f]{64}", re.ASCII)
+_COUNT = re.compile(r"[0-9]{1,9}", re.ASCII)
+_PAGE_LENGTH_MAX = 96
+
+Count = Annotated[int, Query(alias="_count", ge=0, description="0: only how many there are")]
+Page = Annotated[str, Query(max_length=_PAGE_LENGTH_MAX, description="from the link to the next page")]
+
+FhirBundle = Annotated[Response, fhir_content("Bundle")]
+FhirConsent = Annotated[Response, fhir_content("Consent")]
+FhirCapabilities = Annotated[Response, fhir_content("CapabilityStatement")]
+
+
+def _search_parameters(kind: str) -> dict[str, Any]:
+    """Describe a search for OpenAPI."""
+    return {
+        "parameters": [{"name": spelt(name), "in": "query", "schema": {"type": "string"}} for name in SEARCHED[kind]]
+    }
+
+
+def _search_form(kind: str) -> Body:
+    """Describe a search whose parameters are in the body."""
+    names = [*map(spelt, SEARCHED[kind]), "_count", PAGE]
+    return FORM.of({"type": "object", "properties": {name: {"type": "string"} for name in names}})
+
+
+class Fhir:
+    """The routes of the FHIR server."""
+
+    def __init__(self, services: Services, people_url: str = "") -> None:
+        """Use a node's parts; links to the next page begin with ``people_url``, if it is given."""
+        self._services = services
+        self._ledger = services.ledger
+        self._genesis = services.genesis
+        self._labels = services.labels
+        self._url = people_url.rstrip("/")
+
+    @route("GET /fhir/metadata", reveals=Reveals.NETWORK, people=authorization.anyone)
+    async def metadata(self) -> FhirCapabilities:
+        """The CapabilityStatement of this server."""
+        time = show_time_ms(self._ledger.head.header.time_ms)
+        return _reply(capabilities(self._genesis.body.name, version("caretrace"), time))
+
+    @route(
+        "GET /fhir/AuditEvent",
+        reveals=Reveals.TRAIL,
+        people=authorization.owner_of_events,
+        programs=Scopes("rs", "AuditEvent"),
+        view=filtered(),
+        openapi=_search_parameters("AuditEvent"),
+    )
+    async def events(self, request: Request, count: Count = 100, page: Page = "") -> FhirBundle:
+        """The trail of a patient, of another person, or of the whole network, as a Bundle of AuditEvents.
+
+        Published events never change. A read appears once it was served, or when its permit has expired.
+        """
+        return await self._events(_Search(request, self._base(request), request.query_params, count, page))
+
+    @route(
+        "POST /fhir/AuditEvent/_search",
+        reveals=Reveals.TRAIL,
+        people=authorization.by_form(authorization.owner_of_events),
+        with_login="any app",
+        programs=Scopes("rs", "AuditEvent"),
+        view=filtered(),
+        body=_search_form("AuditEvent"),
+    )
+    async def search_events(self, request: Request) -> FhirBundle:
+        """Search AuditEvents with a form in the body, so that no log of URLs contains a patient's name."""
+        return await self._events(await self._posted(request))
+
+    async def _events(self, search: "_Search") -> Response:
+        state, now_ms = self._ledger.state, self._ledger.head.header.time_ms
+        begin_ms, end_ms, order = self._read(search, "AuditEvent")
+        end_ms = now_ms if end_ms is None else min(now_ms, end_ms)
+        patient, agent = whom(search.asked, "patient", state), whom(search.asked, "agent", state)
+        viewer = await trail_viewer(search.request, self._services, patient)
+        recorded = partial(
+            _recorded,
+            actor=show_id("patient", agent),
+            begin=show_time_ms(begin_ms),
+            end=show_time_ms(max(0, end_ms)),
+        )
+        permit_ms = self._genesis.parameters.permit_s * 1000
+        if event := search.asked.get("_id"):
+            found = await self._one(viewer, event, patient or agent, recorded)
+            if search.length == 0:
+                return self._counted(search, "AuditEvent", len(found))
+            return self._searchset(search, "AuditEvent", self._written(found), "")
+        # A read is in the block of its permit, and may have been served later.
+        lines = partial(self._lines, viewer, patient or agent, from_ms=max(0, begin_ms - permit_ms))
+        # Later pages contain no newer blocks than the first, so a search from the newest event on misses nothing.
+        bounds = [("date", f"le{show_time_ms(max(0, end_ms))}")]
+        if search.length == 0:
+            return self._counted(search, "AuditEvent", await _count(lines(until_ms=end_ms), recorded))
+        count = min(search.length, ENTRIES_MAX)
+        if order:
+            is_newest_first, after = order == "-date", _read_mark(search.page)
+            if after and is_newest_first:
+                end_ms = min(end_ms, after.recorded_ms)
+            elif after:
+                begin_ms = max(begin_ms, after.recorded_ms)
+            found, following = await _page_by_time(
+                lines(until_ms=end_ms, from_ms=max(0, begin_ms - permit_ms), is_newest_first=is_newest_first),
+                recorded,
+                after,
+                count,
+                permit_ms,
+                is_newest_first=is_newest_first,
+            )
+        else:
+            height, index = _read_place(search.page)
+            found, following = await _page_by_block(
+                lines(until_ms=end_ms, after=height - 1), recorded, (height, index), count
+            )
+        return self._searchset(search, "AuditEvent", self._written(found), following, bounds)
+
+    async def _one(
+        self, viewer: Viewer | None, event: str, subject: bytes | None, recorded: "_Recorded"
+    ) -> list[TrailLine]:
+        """Return the line of one event if it matches the search; otherwise nothing."""
+        if not _EVENT.fullmatch(event):
+            return []
+        # Usually the id is that of the transaction. If the transaction is about several records, search all lines.
+        place = self._ledger.locate(bytes.fromhex(event))
+        for number, (at, line) in enumerate(self._lines(viewer, subject, after=place[0] - 1 if place else 0)):
+            await take_turns(number)
+            if place and at > place[0]:
+                break
+            if line is not None and _event_id(line) == event:
+                return [told for told in (recorded(line),) if told is not None]
+        return []
+
+    @property
+    def _time_s(self) -> int:
+        return self._ledger.head.header.time_ms // 1000
+
+    @route(
+        "GET /fhir/Consent",
+        reveals=Reveals.CONSENTS,
+        people=authorization.owner_of_consents,
+        programs=Scopes("rs", "Consent"),
+        view=filtered(),
+        openapi=_search_parameters("Consent"),
+    )
+    async def consents(self, request: Request, count: Count = 100, page: Page = "") -> FhirBundle:
+        """A patient's consents and exclusions, the newest first: a Bundle of Consents."""
+        return await self._consents(_Search(request, self._base(request), request.query_params, count, page))
+
+    @route(
+        "POST /fhir/Consent/_search",
+        reveals=Reveals.CONSENTS,
+        people=authorization.by_form(authorization.owner_of_consents),
+        with_login="any app",
+        programs=Scopes("rs", "Consent"),
+        view=filtered(),
+        body=_search_form("Consent"),
+    )
+    async def search_consents(self, request: Request) -> FhirBundle:
+        """Search Consents with a form in the body."""
+        return await self._consents(await self._posted(request))
+
+    async def _consents(self, search: "_Search") -> Response:
+        self._read(search, "Consent")
+        state, wanted = self._ledger.state, search.asked.get("status", "active,inactive")
+        statuses = {status.rpartition("|")[2] for status in wanted.split(",")}
+        if not statuses <= {"active", "inactive"}:
+            raise ProblemError(400, "request.invalid", "status must be active or inactive", field="status")
+        patient = whom(search.asked, "patient", state)
+        entry = None if patient is None else PEOPLE.get(state, patient)
+        if patient is None or not isinstance(entry, Patient):
+            raise ProblemError(400, "request.invalid", "name a patient", field=spelt("patient"))
+        newest = typed(IdKind.CONSENT, search.page, PAGE) if search.page else entry.newest_consent
+        keep = seen_consents(search.request, self._services, patient)
+        viewer = excluded_caller(search.request, self._services, patient)
+        # Attack: a page that starts with another person's consent, or with a hidden one.
+        first = CONSENTS.get(state, newest) if newest and search.page and (not keep or keep(newest)) else None
+        if search.page and (first is None or first.patient != patient):
+            raise ProblemError(400, "request.invalid", "this search has no such page", field=PAGE)
+        names, found, following = await self._names(patient), [], ""
+        length_max = ENTRIES_MAX + 1 if search.length else CONSENTS_MAX
+        for number, (raw, _) in enumerate(chain(newest, partial(CONSENTS.get, state), length_max, keep=keep)):
+            await take_turns(number)
+            if search.length and number == min(search.length, ENTRIES_MAX):
+                following = IdKind.CONSENT.id(raw)
+                break
+            resource = show_as_fhir(state, raw, names, self._time_s, viewer)
+            if resource and resource["status"] in statuses:
+                found.append({"fullUrl": f"{search.base}/Consent/{resource['id']}", "resource": resource})
+        if search.length == 0:
+            return self._counted(search, "Consent", len(found))
+        return self._searchset(search, "Consent", found, following)
+
+    @route(
+        "GET /fhir/Consent/{consent}",
+        reveals=Reveals.CONSENTS,
+        people=authorization.patient_of_consent,
+        programs=Scopes("rs", "Consent"),
+    )
+    @route(CONSENT_AS_FHIR.name, reveals=Reveals.CONSENTS, people=authorization.patient_of_consent)
+    async def consent(
+        self, request: Request, consent: Annotated[str, Path(max_length=64, description="c-… or x-…")]
+    ) -> FhirConsent:
+        """A consent or an exclusion. Labels have names if this member knows them."""
+        state = self._ledger.state
+        raw = known_consent(state, consent)
+        entry = CONSENTS.get(state, raw)
+        assert entry is not None, "it is known"
+        viewer = consent_viewer(request, self._services, raw)
+        return _reply(show_as_fhir(state, raw, await self._names(entry.patient), self._time_s, viewer))
+
+    async def _posted(self, request: Request) -> "_Search":
+        """Read the parameters of a search from the body, the address, or both."""
+        if request.headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM:
+            raise ProblemError(415, "http.media_type", f"a search by POST is {_FORM}")
+        asked = searched(request.query_params, await request.body())
+        count = asked.get("_count", "100")
+        if not _COUNT.fullmatch(count):
+            raise ProblemError(400, "request.invalid", "this must be a whole number", field="_count")
+        return _Search(request, self._base(request), asked, int(count), asked.get(PAGE, "")[:_PAGE_LENGTH_MAX])
+
+    def _read(self, search: "_Search", kind: str) -> tuple[int, int | None, str]:
+        """Check the filters of a search. Return its period, and the order of the results."""
+        try:
+            check_filters(kind, [name for name, _ in search.asked.multi_items()])
+            return *read_period_ms(search.asked.getlist("date")), read_order(kind, search.asked)
+        except FhirError as error:
+            raise ProblemError(400, "request.invalid", str(error), field=error.field) from None
+
+    def _lines(
+        self, viewer: Viewer | None, subject: bytes | None, **part: Any
+    ) -> Iterable[tuple[int, TrailLine | None]]:
+        head = self._ledger.head.header.height
+        if subject is None:
+            return audit_network(self._ledger, head, viewer=viewer, **part)
+        return audit_for(viewer, self._ledger, subject, head, **part)
+
+    def _written(self, lines: Sequence[TrailLine]) -> list[Any]:
+        members = {name for line in lines for name in (line.member, line.custodian) if name}
+        shown = [show_member(self._ledger.state, name) for name in members]
+        told = [msgspec.to_builtins(named(self._services, line, line.actor, line.member)) for line in lines]
+        return list(bundle(told, self._genesis, [msgspec.to_builtins(each) for each in shown if each])["entry"])
+
+    async def _names(self, patient: bytes) -> Names:
+        tags = await trio.to_thread.run_sync(self._labels.known_tags, patient)
+        return Names(f"urn:caretrace:{self._genesis.chain_id.hex()}", tag_of=tags.get)
+
+    def _base(self, request: Request) -> str:
+        return f"{self._url or str(request.base_url).rstrip('/')}{FHIR_PATH}"
+
+    def _searchset(
+        self, search: "_Search", kind: str, found: list[Any], following: str, bounds: Sequence[tuple[str, str]] = ()
+    ) -> Response:
+        """Answer a search with a Bundle and the link to the next page, within ``bounds``."""
+        asked = [each for each in search.asked.multi_items() if each[0] != PAGE]
+        url = f"{search.base}/{kind}?"
+        links = [{"relation": "self", "url": url + urlencode(asked)}]
+        if following:
+            more = [*asked, *(bound for bound in bounds if bound not in asked), (PAGE, following)]
+            links.append({"relation": "next", "url": url + urlencode(more)})
+        answer: dict[str, Any] = {**self._bundle(search), "link": links}
+        if found:  # FHIR does not allow empty lists.
+            answer["entry"] = [each | {"search": {"mode": "match"}} for each in found]
+        return _reply(answer)
+
+    def _counted(self, search: "_Search", kind: str, total: int) -> Response:
+        """Answer a search with ``_count=0``: return the number of results, without the results."""
+        link = {"relation": "self", "url": f"{search.base}/{kind}?{urlencode(search.asked.multi_items())}"}
+        return _reply({**self._bundle(search), "total": total, "link": [link]})
+
+    def _bundle(self, search: "_Search") -> dict[str, Any]:
+        """Begin the Bundle of a search. It has a tag if the viewer may get only a part of the results."""
+        viewer, state = viewer_of(search.request), self._ledger.state
+        people = (whom(search.asked, name, state) for name in ("patient", "agent"))
+        if viewer is None or any(did and viewer.sees(state, "person", did) for did in people):
+            return {"resourceType": "Bundle", "type": "searchset"}
+        tag = {"system": ONLY_FOR, "code": viewer.member, "display": f"only what concerns {viewer.member}"}
+        return {"resourceType": "Bundle", "meta": {"tag": [tag]}, "type": "searchset"}
+
+
+class _Search(NamedTuple):
+    """The search as the client sent it: the server's address, all parameters, and the page size."""
+
+    request: Request
+    base: str
+    asked: QueryParams
+    length: int
+    page: str
+
+
+def _recorded(line: TrailLine, *, actor: str | None, begin: str, end: str) -> TrailLine | None:
+    """Return a line with its recorded time, or None if the search does not include it."""
+    if actor not in (None, line.actor):
+        return None
+    time = line.served_time or (line.until if line.until and line.served is False else line.time)
+    # Leave out the reader's confirmation, because it comes later and published events must not change.
+    return msgspec.structs.replace(line, time=time, received_transaction=UNSET) if begin <= time <= end else None
+
+
+def _event_id(line: TrailLine) -> str:
+    return event_id(msgspec.to_builtins(line))
+
+
+_Recorded = Callable[[TrailLine], TrailLine | None]
+
+
+async def _count(lines: Iterable[tuple[int, TrailLine | None]], recorded: _Recorded) -> int:
+    total = 0
+    for number, (_, line) in enumerate(lines):
+        await take_turns(number)
+        total += line is not None and recorded(line) is not None
+    return total
+
+
+async def _page_by_block(
+    lines: Iterable[tuple[int, TrailLine | None]], recorded: _Recorded, start: tuple[int, int], count: int
+) -> tuple[list[TrailLine], str]:
+    """Return a page in the order of the blocks, and the start of the next page."""
+    found: list[TrailLine] = []
+    place, looked_at = (0, 0), 0
+    for number, (at, line) in enumerate(lines):
+        await take_turns(number)
+        if (at, line) == HIDDEN:
+            continue
+        place = (at, place[1] + 1 if at == place[0] else 0)
+        if place < start:
+            continue
+        if len(found) == count or looked_at == LINES_MAX:
+            return found, f"{place[0]}.{place[1]}"
+        looked_at += 1
+        if line is not None and (told := recorded(line)) is not None:
+            found.append(told)
+    return found, ""
+
+
+def _read_place(page: str) -> tuple[int, int]:
+    """Read the start of a page in a trail: a height, and the number of its lines that were already sent."""
+    if not page:
+        return 1, 0
+    found = _PLACE.fullmatch(page)
+    if found is None:
+        raise ProblemError(400, "request.invalid", "there is no such page", field=PAGE)
+    return int(found[1]), int(found[2])
+
+
+def _reply(resource: Any) -> Response:
+    return Response(msgspec.json.encode(resource), media_type=FHIR_MEDIA_TYPE)
+
+
+# --- Pages in the order of recorded times -----------------------------------------------------------------------------
+# A reading is in the block of its permit, but counts as recorded when it was served, or when its permit has expired. So
+# a line may be up to ``permit_s`` later than its block, and is kept until no earlier line can follow.
+
+_MARK = re.compile(r"([0-9]{1,15})\.([0-9a-f]{64})", re.ASCII)
+
+
+class _Mark(NamedTuple):
+    """The last line of a page: its recorded time in milliseconds, and the id of its event."""
+
+    recorded_ms: int
+    event: str
+
+    @override
+    def __str__(self) -> str:
+        """Return what names the next page."""
+        return f"{self.recorded_ms}.{self.event}"
+
+
+def _read_mark(page: str) -> _Mark | None:
+    """Read the end of the previous page; None for the first page.
+
+    Raises:
+        ProblemError: there is no such page.
+    """
+    if not page:
+        return None
+    found = _MARK.fullmatch(page)
+    if found is None:
+        raise ProblemError(400, "request.invalid", "there is no such page", field=PAGE)
+    return _Mark(int(found[1]), found[2])
+
+
+async def _page_by_time(
+    lines: Iterable[tuple[int, TrailLine | None]],
+    recorded: _Recorded,
+    after: _Mark | None,
+    count: int,
+    permit_ms: int,
+    *,
+    is_newest_first: bool,
+) -> tuple[list[TrailLine], str]:
+    """Return up to ``count`` lines after a mark, and the mark of the next page; empty after the last line.
+
+    ``lines`` are in the order of their blocks, or reversed. ``recorded`` returns a line with its recorded time, or None
+    if the search does not include it.
+    """
+    sign = -1 if is_newest_first else 1
+
+    def place(time: str, event: str) -> tuple[int, int]:
+        return sign * _ms(time), sign * int(event, 16)
+
+    start = None if after is None else (sign * after.recorded_ms, sign * int(after.event, 16))
+    waiting: list[tuple[tuple[int, int], TrailLine]] = []
+    found: list[TrailLine] = []
+    for number, (_, line) in enumerate(lines):
+        await take_turns(number)
+        if line is None:
+            continue
+        # All following lines are recorded at this time or beyond it.
+        settled = sign * (_ms(line.time) + (permit_ms if is_newest_first else 0))
+        while waiting and waiting[0][0][0] < settled and len(found) <= count:
+            found.append(heappop(waiting)[1])
+        if len(found) > count:
+            break
+        if (told := recorded(line)) is not None:
+            key = place(told.time, _event_id(told))
+            if start is None or key > start:
+                heappush(waiting, (key, told))
+    while waiting and len(found) <= count:
+        found.append(heappop(waiting)[1])
+    if len(found) <= count:
+        return found, ""
+    last = found[count - 1]
+    return found[:count], str(_Mark(_ms(last.time), _event_id(last)))
+
+
+def _ms(time: str) -> int:
+    return round(datetime.fromisoformat(time).timestamp() * 1000)

@@ -1,0 +1,684 @@
+"""The routes about the ledger itself: submit transactions, fetch receipts, read blocks and state, and verify it all."""
+
+import re
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path as FilePath
+from typing import Annotated, Any, Generic, TypeVar
+
+import msgspec
+import trio
+from fastapi import Path, Query, Request
+from msgspec import UNSET
+from starlette.responses import Response
+
+from caretrace.answers import ledger as answers
+from caretrace.answers.events import BlockEvents, TransactionEvents
+from caretrace.operations import ledger as operations
+from caretrace.operations.access_log import VERIFY_LOG
+from caretrace.operations.record import VERIFY_VAULT
+from caretrace.protocol.block import OUTCOME, single_outcomes
+from caretrace.protocol.codec import DecodeError, encode
+from caretrace.protocol.consent import EndExclusion, Revoke
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.erasure_certificate import HOLDERS
+from caretrace.protocol.ids import kind_of_id
+from caretrace.protocol.receipt import RECEIPT, verify_receipt
+from caretrace.protocol.record import RequestErasure
+from caretrace.protocol.refusals import explain
+from caretrace.protocol.signatures import SignatureError
+from caretrace.protocol.transaction import (
+    BODY_BYTES_MAX,
+    LIFETIME_S_MAX,
+    Transaction,
+    decode_transaction,
+    encode_envelope,
+    sign_body,
+)
+from caretrace.protocol.versions import FIRST_PROGRAMS, FORM, PROTOCOL_HEADER
+from node.hospital.access_log.checkpoints import LogReport
+from node.hospital.access_log.entries import Seal, verify_seal
+from node.hospital.access_log.store import LogError
+from node.hospital.member.threads import in_thread
+from node.hospital.people.unclaimed import NOT_CHECKED
+from node.hospital.records.held_records import Findings
+from node.hospital.records.release_policy import FROZEN
+from node.hospital.services import Services
+from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.log_checkpoints import SEALS
+from node.ledger.contracts.signers import load_speaker
+from node.ledger.execution.includable import Rejection
+from node.ledger.views.rendering import show_events, show_id, show_time_ms
+from node.ledger.views.trail import Viewer, show_transaction
+from node.servers.api import authorization
+from node.servers.api.authorization import THINGS, asker, exists, has_transaction, may_resolve, sees, viewer_of
+from node.servers.api.client_versions import record_client_version
+from node.servers.api.delegates import is_hidden, is_hidden_thing, seen_parts_of, withheld
+from node.servers.api.responses import (
+    MSGPACK,
+    OCTETS,
+    RETRY_AFTER_S,
+    Content,
+    ProblemError,
+    StreamedResponse,
+    Write,
+    hex_id,
+    hint_of,
+    while_listening,
+    words_of,
+)
+from node.servers.api.routes import (
+    DESK,
+    OFFICER,
+    PACKED,
+    WHOLE_LEDGER,
+    Reveals,
+    Scopes,
+    filtered,
+    route,
+)
+from node.servers.api.security_log import CHANGING_CALLS
+from storage.database import DatabaseCorruptError
+from storage.integrity import Report
+from storage.ledger import Ledger
+
+R = TypeVar("R")
+
+
+# --- Transactions -----------------------------------------------------------------------------------------------------
+
+ENVELOPES_MAX = 500
+# A request with this many calls or records is bulk work. Fewer come from a person, who must not wait for it.
+BULK_MIN = 20
+BATCH_BYTES_MAX = 4 << 20
+WAIT_S_MAX = 60
+
+_Batch = Annotated[list[bytes], msgspec.Meta(min_length=1, max_length=ENVELOPES_MAX)]
+_decode_batch = msgspec.msgpack.Decoder(_Batch).decode
+_decode_sponsored = msgspec.msgpack.Decoder(tuple[bytes, list[bytes]]).decode
+
+HexId = Annotated[str, Path(max_length=128, description="hexadecimal transaction id")]
+ReceiptFile = Annotated[Response, Content(OCTETS, "The receipt. caretrace receipt verify checks it.")]
+Wait = Annotated[float, Query(ge=0, le=WAIT_S_MAX, description="seconds to wait for the commit")]
+
+
+_ERASURE = DECLARED[RequestErasure].name.encode()
+
+
+class Transactions:
+    """The routes that submit and sponsor transactions, wait for their commit, and return their receipts."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+        self._commits = services.commits
+
+    @route(
+        operations.SUBMIT.name,
+        reveals=Reveals.NOTHING,
+        people=authorization.signer_of_body,
+        offices=[DESK, OFFICER],
+        body=PACKED.up_to(BATCH_BYTES_MAX),
+        status=202,
+    )
+    async def post(self, request: Request) -> answers.Submission:
+        """Submit up to 500 signed envelopes, as a MessagePack array; answers with their ids and the refused ones."""
+        envelopes = await _decoded(request, _decode_batch)
+        record_client_version(self._services.older_programs, request, self._services.wall_ms())
+        if len(envelopes) >= BULK_MIN and (busy := self._services.refusal_of_bulk(envelopes)):
+            raise all_refused(busy)
+        for each in envelopes:
+            if _ERASURE in each:
+                await self._refuse_closed_erasure(each)
+        results = await self._services.submit(envelopes)
+        taken = [each.hex() for each in results if isinstance(each, bytes)]
+        refused = {index: each for index, each in enumerate(results) if not isinstance(each, bytes)}
+        if not taken:
+            raise all_refused(refused[0])
+        return answers.Submission(transactions=taken, refused=[_show_refusal(*each) for each in refused.items()])
+
+    async def _refuse_closed_erasure(self, envelope: bytes) -> None:
+        """Refuse an erasure of what the ledger cannot know to be closed.
+
+        Attack: a parent has the note about an abuse erased, or an impostor the records of a frozen file.
+        """
+        try:
+            call = decode_transaction(envelope)
+        except DecodeError:
+            return  # The intake refuses it.
+        state, said = self._ledger.state, call.arguments
+        record = RECORDS.get(state, said.record) if isinstance(said, RequestErasure) else None
+        if record is None:
+            return
+        if await in_thread(self._services.clearance.is_frozen, said.record, record, reads_only=True):
+            raise ProblemError(403, FROZEN, "nothing is erased while the file is frozen", hint=hint_of(FROZEN))
+        if signer := load_speaker(state, call.body.signers[0]):
+            closed, code = await self._services.guardian_limits.closed_to(signer[0], record.patient), "tx.closed_record"
+            if said.record in closed.records:
+                raise ProblemError(403, code, words_of(code), hint=hint_of(code))
+
+    @route(
+        operations.TRANSACTION.name,
+        reveals=Reveals.TRANSACTIONS,
+        people=authorization.knowers_of_id,
+        programs=Scopes("cu"),
+        offices=[DESK, OFFICER],
+    )
+    async def get(self, request: Request, tx_id: HexId, wait: Wait = 0) -> answers.Transaction:
+        """The ledger's data about a transaction."""
+        raw = hex_id(tx_id, "tx_id")
+        await self.placed(request, raw, wait)
+        shown, place = show_transaction(self._ledger, raw), self._ledger.locate(raw)
+        assert shown is not None, "it is placed"
+        if place and asker(request):
+            outcome = self._ledger.outcome(*place)
+            seen = await seen_parts_of(request, self._services, outcome)
+            if len(seen) < len(single_outcomes(outcome)):
+                shown.events, shown.withheld = [each for part in seen for each in show_events(part)], True
+        return shown
+
+    @route(
+        operations.RECEIPT_FILE.name,
+        reveals=Reveals.TRANSACTIONS,
+        people=authorization.knowers_of_id,
+        offices=[DESK, OFFICER],
+    )
+    async def receipt(self, request: Request, tx_id: HexId, wait: Wait = 0) -> ReceiptFile:
+        """The file that proves a transaction and its outcome to anyone."""
+        raw = hex_id(tx_id, "tx_id")
+        receipt = self._services.past.receipt(raw) if self._ledger.history_from > 1 else None
+        if receipt is None:
+            await self.placed(request, raw, wait)
+            receipt = self._ledger.receipt(raw)
+        assert receipt is not None, "what stands in a block has a receipt"
+        if asker(request):
+            # A receipt cannot be filtered. The delegate needs it to verify the records that they may read.
+            await seen_parts_of(request, self._services, RECEIPT.decode(receipt).outcome)
+        _explain_to_old_program(request, receipt)
+        return Response(receipt, media_type=OCTETS)
+
+    async def placed(self, request: Request, tx_id: bytes, wait_s: float) -> None:
+        """Return when the transaction is on the ledger.
+
+        Raises:
+            ProblemError: this takes longer than ``wait_s`` seconds, or can never happen.
+        """
+        if has_transaction(request, self._ledger, tx_id):
+            return
+        if not wait_s:
+            self._refuse_dropped(tx_id)
+            self._ledger.check_history()
+            detail, hint = words_of("tx.not_found"), hint_of("tx.not_found")
+            raise ProblemError(404, "tx.not_found", detail, hint=hint, transaction=tx_id.hex())
+        await while_listening(request.receive, partial(self._wait, tx_id, wait_s))
+        if not has_transaction(request, self._ledger, tx_id):
+            self._refuse_dropped(tx_id)
+            detail = f"not committed within {wait_s:g} s; the transaction may still be committed"
+            raise ProblemError(504, "tx.not_committed", detail, transaction=tx_id.hex())
+
+    def _refuse_dropped(self, tx_id: bytes) -> None:
+        """Tell a client at once that its transaction was dropped, because of a quota or because it expired."""
+        code = self._commits.why_dropped(tx_id)
+        if code:
+            detail = f"{words_of(code)}; it was pending here and was dropped"
+            raise ProblemError(409, code, detail, hint=hint_of(code), transaction=tx_id.hex())
+
+    async def _wait(self, tx_id: bytes, wait_s: float) -> None:
+        # Look again, and then wait without an await in between, or we could miss the commit.
+        if not self._ledger.contains(tx_id) and not self._commits.why_dropped(tx_id):
+            await self._commits.wait_for(tx_id, wait_s)
+
+    @route(operations.SPONSOR.name, reveals=Reveals.NOTHING, offices=[DESK, OFFICER], body=PACKED)
+    async def sponsor(self, request: Request) -> answers.MemberSignature:
+        """Add this member's signature, as the last one, to a call for which its operator decides.
+
+        The body is a MessagePack array: the call's body, and the signatures of the signers before the member.
+        The member signs registrations, enrolments, their revocation, recovered keys, and reviews of emergencies.
+        """
+        body, signatures = await _decoded(request, _decode_sponsored)
+        if len(body) > BODY_BYTES_MAX:
+            raise ProblemError(413, "bytes.too_large", f"a call has at most {BODY_BYTES_MAX} bytes")
+        # Check it as the complete transaction, and return the signature only if it keeps every rule.
+        signature = sign_body(body, self._services.custodian.service_seed)
+        try:
+            transaction = decode_transaction(encode_envelope(body, (*signatures, signature)))
+            self._check_sponsored(transaction)
+            transaction.verify_signatures()
+        except (DecodeError, SignatureError) as error:
+            raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
+        if await self._services.registrar.lacks_check(transaction):
+            raise ProblemError(403, NOT_CHECKED, words_of(NOT_CHECKED), hint=hint_of(NOT_CHECKED))
+        request.scope["change"] = CHANGING_CALLS.get(transaction.method.name, "")
+        return answers.MemberSignature(signature=signature.hex())
+
+    def _check_sponsored(self, transaction: Transaction) -> None:
+        body, custodian = transaction.body, self._services.custodian
+        now_s = self._services.wall_ms() // 1000
+        ends_guardians_rule = isinstance(transaction.arguments, Revoke | EndExclusion) and len(body.signers) == 1
+        for is_wrong, code, field, detail in (
+            (body.chain_id != custodian.chain_id, "tx.other_network", "chain_id", "it is for another network"),
+            (
+                not (transaction.method.sponsored or ends_guardians_rule),
+                "sponsor.method",
+                "method",
+                "a member only signs for people, reviews, copies and retention",
+            ),
+            (body.payer != custodian.member, "sponsor.other_member", "payer", f"this node is {custodian.member}"),
+            (body.signers[-1] != custodian.service_key, "sponsor.not_last", "signers", "the member signs last"),
+            (body.not_after_s < now_s, "tx.expired", "not_after_s", "it has expired"),
+            (body.not_after_s > now_s + LIFETIME_S_MAX, "tx.too_far_future", "not_after_s", "at most 24 hours ahead"),
+        ):
+            if is_wrong:
+                raise ProblemError(400, code, detail, field=field, hint=hint_of(code))
+
+
+def _explain_to_old_program(request: Request, data: bytes) -> None:
+    """Tell a ``caretrace`` before 0.5.0 what came of its call, because it would only say that the receipt is invalid.
+
+    It names neither itself nor a version, and waits for a time with three decimals. The exit code stays the same.
+
+    Raises:
+        ProblemError: such a program asks for a receipt that it cannot verify.
+    """
+    is_named = PROTOCOL_HEADER in request.headers or "user-agent" in request.headers
+    if is_named or not re.fullmatch(r"\d+\.\d{3}", request.query_params.get("wait", "")):
+        return
+    receipt = RECEIPT.decode(data)
+    if receipt.header.version >= FORM:
+        outcome = receipt.outcome
+        said = "IS IN FORCE, do not repeat it" if outcome.code == "ok" else f"was refused: {explain(outcome)[1]}"
+        detail = f"the call {said}. This program is too old to verify that, and to open records"
+        hint = f"sign in on the hospital's web pages with your key file, or install CareTrace {FIRST_PROGRAMS[FORM]}"
+        raise ProblemError(400, "receipt.invalid", detail, hint=hint)
+
+
+async def _decoded(request: Request, decode: Any) -> Any:
+    content_type = request.headers.get("content-type", "").partition(";")[0].strip()
+    if content_type != MSGPACK:
+        raise ProblemError(415, "http.media_type", f"this takes {MSGPACK}")
+    body = await request.body()
+    try:
+        return decode(body)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+
+
+def _show_refusal(index: int, rejection: Rejection) -> answers.RefusedEnvelope:
+    return answers.RefusedEnvelope(
+        index=index,
+        code=rejection.code,
+        detail=rejection.detail or UNSET,
+        field=rejection.field or UNSET,
+        hint=hint_of(rejection.code) or UNSET,
+    )
+
+
+def all_refused(first: Rejection) -> ProblemError:
+    """Return the error for a request whose envelopes were all refused, with the first reason."""
+    is_full = first.code == "mempool.full"
+    return ProblemError(
+        429 if is_full else 400,
+        first.code,
+        first.detail,
+        field=first.field,
+        hint=hint_of(first.code),
+        retry_after_s=RETRY_AFTER_S if is_full else None,
+    )
+
+
+# --- Blocks and state -------------------------------------------------------------------------------------------------
+
+MATCHES_MAX = 20
+KEY_HEX_MAX = 512
+_HEX = re.compile(r"[0-9a-f]{1,64}")
+
+
+class Lookups:
+    """The routes that look up ids, blocks and values of the state."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+
+    @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=authorization.anyone_for_their_part)
+    async def resolve(self, request: Request, text: Annotated[str, Path(max_length=128)]) -> answers.Matches:
+        """Complete ids that begin with a prefix, at most 20. People only get ids that concern them."""
+        if (thing := kind_of_id(text)) in THINGS:
+            subjects = self._ledger.subjects_matching(text.removeprefix(thing.prefix), MATCHES_MAX)
+            found = (raw for raw in subjects if exists(self._ledger.state, thing, raw))
+            # Attack: a delegate tries all short prefixes, to find the records that their lists leave out.
+            seen = [raw for raw in found if not await is_hidden_thing(request, self._services, thing, raw)]
+            return self._matches(request, [thing.id(raw) for raw in seen])
+        if _HEX.fullmatch(text):
+            return self._matches(request, [raw.hex() for raw in self._ledger.transactions_matching(text, MATCHES_MAX)])
+        raise ProblemError(400, "id.malformed", "this is neither hexadecimal nor an id such as c-…", field="text")
+
+    def _matches(self, request: Request, matches: list[str]) -> answers.Matches:
+        matches = [match for match in matches if sees(request, match) and may_resolve(request, self._ledger, match)]
+        if not matches:
+            self._ledger.check_history()
+        return answers.Matches(matches=matches)
+
+    @route(operations.BLOCK.name, reveals=Reveals.TRANSACTIONS)
+    async def block(self, height: Annotated[str, Path(max_length=20, description="height, or head")]) -> answers.Block:
+        """A committed block: header, certificate, roots, and the outcome of each transaction."""
+        head = self._ledger.head.header.height
+        number = head if height == "head" else int(height) if height.isdecimal() else -1
+        if not 0 <= number <= head:
+            raise ProblemError(404, "block.not_found", f"the newest block has height {head}", field="height")
+        return self._shown_block(number)
+
+    def _shown_block(self, height: int) -> answers.Block:
+        header = self._ledger.header(height)
+        shown = answers.Block(
+            height=height,
+            hash=header.digest().hex(),
+            parent=header.parent.hex(),
+            time=show_time_ms(header.time_ms),
+            proposer=header.proposer,
+            epoch=header.epoch,
+            first_view=header.first_view,
+            tx_count=header.tx_count,
+            tx_bytes=header.tx_bytes,
+            tx_root=header.tx_root.hex(),
+            history_root=header.history_root.hex(),
+        )
+        if height == 0:
+            return shown
+        block = self._ledger.block(height)
+        names = [validator.name for validator in self._ledger.epochs.of(header.epoch).validators]
+        outcomes = map(OUTCOME.decode, block.outcomes)
+        shown.state_root, shown.outcomes_root = block.result.state_root.hex(), block.result.outcomes_root.hex()
+        shown.view, shown.signers = block.certificate.view, [names[signer] for signer in block.certificate.signers]
+        shown.transactions = [
+            answers.TransactionStatus(transaction=each.id.hex(), status=each.code) for each in outcomes
+        ]
+        return shown
+
+    @route(
+        operations.STATE.name, reveals=Reveals.TRANSACTIONS, people=authorization.provers_of_entry, view=WHOLE_LEDGER
+    )
+    async def state(
+        self, request: Request, key: Annotated[str, Path(max_length=KEY_HEX_MAX)], proof: bool = False
+    ) -> answers.StateValue:
+        """The value of a key in the state (hexadecimal), with the proof that it has this value or none.
+
+        Over the network, it answers only about members, the open studies, and a patient's own entry and holders.
+        """
+        try:
+            raw = bytes.fromhex(key)
+        except ValueError:
+            raise ProblemError(400, "id.malformed", "the key is not hexadecimal", field="key") from None
+        record = raw.removeprefix(HOLDERS.key.word)
+        if record != raw and await is_hidden(request, self._services, record):
+            raise withheld()
+        value, found, head = self._ledger.prove(raw)
+        shown = answers.StateValue(
+            key=key,
+            value=None if value is None else value.hex(),
+            height=head.header.height,
+            state_root=head.result.state_root.hex(),
+        )
+        if proof:
+            shown.proof = encode(found).hex()
+            shown.header, shown.result = encode(head.header).hex(), encode(head.result).hex()
+            shown.certificate = encode(head.certificate).hex() if head.certificate else None
+        return shown
+
+
+# --- Following new blocks ---------------------------------------------------------------------------------------------
+
+FOLLOWERS_MAX = 16
+HEARTBEAT_S = 15.0
+DIGITS_MAX = 20
+EVENT_STREAM = "text/event-stream"
+BlockStream = Annotated[Response, Content(EVENT_STREAM, "Server-sent events with JSON as data.", item=BlockEvents)]
+
+
+class Events:
+    """Server-sent events: one message for each block. Clients can resume after the last height that they saw."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._ledger = services.ledger
+        self._commits = services.commits
+        self._followers = 0
+
+    @route(operations.EVENT_STREAM.name, reveals=Reveals.TRANSACTIONS, view=filtered())
+    async def follow(self, request: Request) -> BlockStream:
+        """One message for each block, with its height as id; ``Last-Event-ID`` resumes above a height.
+
+        The message ``bye`` means that the node stops.
+        """
+        seen = request.headers.get("last-event-id", "")
+        if seen and not (seen.isdecimal() and len(seen) <= DIGITS_MAX and int(seen) <= self._commits.height):
+            detail = f"the newest block has height {self._commits.height}"
+            raise ProblemError(400, "block.not_found", detail, field="Last-Event-ID")
+        if self._followers >= FOLLOWERS_MAX:
+            detail = f"{FOLLOWERS_MAX} clients already follow the chain"
+            raise ProblemError(429, "http.busy", detail, retry_after_s=RETRY_AFTER_S)
+        height = int(seen) if seen else self._commits.height
+        self._ledger.check_history(height + 1 if seen else 0)
+        headers = {"cache-control": "no-store"}
+        return StreamedResponse(partial(self._tell, viewer_of(request), height), EVENT_STREAM, headers)
+
+    async def _tell(self, viewer: Viewer | None, height: int, write: Write) -> None:
+        """Write the blocks above a height, as they are committed, until the node stops."""
+        self._followers += 1
+        try:
+            await write(b": blocks above %d\n\n" % height)
+            while not self._commits.closed:
+                if height < self._commits.height:
+                    height += 1
+                    await write(block_message(self._ledger, height, viewer))
+                    continue
+                with trio.move_on_after(HEARTBEAT_S) as wait:
+                    await self._commits.wait_above(height)
+                if wait.cancelled_caught:
+                    # Writing shows whether the client is still there.
+                    await write(b": still here\n\n")
+            await write(b"event: bye\ndata: {}\n\n")
+        finally:
+            self._followers -= 1
+
+
+def block_message(ledger: Ledger, height: int, viewer: Viewer | None = None) -> bytes:
+    """Return the message about a block. A viewer gets every block, but only the outcomes that they may see."""
+    block = ledger.block(height)
+    outcomes = [
+        outcome
+        for index, outcome in enumerate(map(OUTCOME.decode, block.outcomes))
+        if viewer is None or viewer.sees_outcome(ledger, height, index, outcome)
+    ]
+    content = BlockEvents(
+        height=height,
+        hash=block.header.digest().hex(),
+        time=show_time_ms(block.header.time_ms),
+        outcomes=[
+            TransactionEvents(transaction=each.id.hex(), status=each.code, events=show_events(each))
+            for each in outcomes
+        ],
+    )
+    return b"id: %d\nevent: block\ndata: %s\n\n" % (height, msgspec.json.encode(content))
+
+
+# --- Verification -----------------------------------------------------------------------------------------------------
+
+PROGRESS_S = 0.5
+Backup = Annotated[str | None, Query(max_length=4096, description="a folder on the node's machine")]
+JSON_LINES = "application/x-ndjson"
+
+
+def _lines_until(report: Any) -> Content:
+    return Content(
+        JSON_LINES, "One JSON value on each line: progress, then the report.", item=answers.ProgressLine | report
+    )
+
+
+LedgerLines = Annotated[Response, _lines_until(answers.LedgerReport)]
+VaultLines = Annotated[Response, _lines_until(answers.VaultReport | answers.StoppedJob)]
+AccessLogLines = Annotated[Response, _lines_until(answers.AccessLogReport | answers.StoppedJob)]
+PruningLines = Annotated[Response, _lines_until(answers.PruningReport)]
+
+
+class Verification:
+    """The routes that verify the ledger, all records or the access log while the node runs, and that prune the ledger.
+
+    Each runs in a thread, one at a time. The answer has its progress as JSON lines, then the report.
+    """
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._busy = {name: trio.CapacityLimiter(1) for name in ("ledger", "vault", "log")}
+
+    @route(operations.VERIFY_LEDGER.name, reveals=Reveals.NETWORK)
+    async def verify_ledger(self) -> LedgerLines:
+        """Verify every block: progress from time to time, then the report."""
+        return self._answer("ledger", self._tell_ledger)
+
+    @route(VERIFY_VAULT.name, reveals=Reveals.RECORDS)
+    async def verify_vault(self, backup: Backup = None, discard: bool = False) -> VaultLines:
+        """Open every record of this member, compare it with the ledger, and restore it from a backup; with progress.
+
+        With `discard`, destroy the remains of damaged records that were sent again, or are in `lost-records.txt`.
+        """
+        if backup is not None and not await trio.Path(backup).is_dir():
+            raise ProblemError(400, "request.invalid", "there is no such folder", field="backup")
+        return self._answer("vault", partial(self._tell_vault, FilePath(backup) if backup else None, discard))
+
+    @route(VERIFY_LOG.name, reveals=Reveals.NETWORK)
+    async def verify_log(self) -> AccessLogLines:
+        """Compare this member's whole access log with its seals on the ledger; with progress."""
+        return self._answer("log", self._tell_log)
+
+    async def _tell_log(self, write: Write) -> None:
+        services, report = self._services, msgspec.Struct()
+        member, epochs = services.custodian.member, services.ledger.epochs
+        newest = SEALS.get(services.ledger.state, member)
+        count = 0 if newest is None else newest.number + 1
+
+        def verify(seal: Seal) -> int:
+            return verify_seal(member, seal, lambda receipt: verify_receipt(receipt, services.genesis, epochs))
+
+        async with self._busy["log"]:
+            try:
+                report = _log_report(await _Run(partial(services.own_log.inspect, count, verify)).told(write))
+            except* LogError as errors:
+                report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
+        await write(_line(report))
+
+    @route(operations.PRUNE_LEDGER.name, reveals=Reveals.NETWORK)
+    async def prune_ledger(self) -> PruningLines:
+        """Remove blocks that are older than the setting, if enough other members have them; with progress."""
+        pruning = self._services.pruning
+        if not pruning.history_days:
+            detail = "the settings of this node keep all of its history: history_days is 0"
+            hint = "history_days = 2192 in config.toml keeps six years of it; restart the node, then prune"
+            raise ProblemError(409, "history.kept", detail, field="history_days", hint=hint)
+        copies = await pruning.find_copies()
+        if len(copies) < pruning.copies_needed:
+            held = f"{pruning.copies_needed} other members must have these blocks, and {len(copies)} have proved it"
+            raise ProblemError(409, "history.too_few_copies", f"{held}: {', '.join(copies) or 'nobody'}")
+        return self._answer("ledger", partial(self._tell_pruning, copies))
+
+    async def _tell_pruning(self, copies: list[str], write: Write) -> None:
+        async with self._busy["ledger"]:
+            blocks = await _Run(self._services.pruning.run).told(write)
+        await write(
+            _line(answers.PruningReport(blocks=blocks, from_=self._services.ledger.history_from, kept_by=copies))
+        )
+
+    def _answer(self, name: str, tell: Callable[[Write], Any]) -> Response:
+        if self._busy[name].borrowed_tokens:
+            detail = f"the {name} is already being verified"
+            raise ProblemError(429, "http.busy", detail, retry_after_s=RETRY_AFTER_S)
+        return StreamedResponse(tell, JSON_LINES)
+
+    async def _tell_ledger(self, write: Write) -> None:
+        async with self._busy["ledger"]:
+            report = await _Run(self._services.verify).told(write)
+        await write(_line(_ledger_report(report)))
+        bad = report.first_bad
+        if bad is not None:
+            self._services.on_damage(DatabaseCorruptError(bad.area, bad.why, bad.height))
+
+    async def _tell_vault(self, backup: FilePath | None, discard: bool, write: Write) -> None:
+        report = msgspec.Struct()
+        async with self._busy["vault"]:
+            try:
+                report = _vault_report(
+                    await _Run(lambda tell: self._services.inspect(tell, backup, discard)).told(write)
+                )
+            except* (VaultFullError, VaultUnreachableError) as errors:
+                report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
+        await write(_line(report))
+
+
+class _Run(Generic[R]):
+    """One verification, and its progress."""
+
+    def __init__(self, check: Callable[[Callable[[int, int], None]], R]) -> None:
+        self._done = self._of = 0
+        self._check = check
+        self._report: list[R] = []
+        self._ended = trio.Event()
+
+    async def told(self, write: Write) -> R:
+        """Run the verification, and yield its progress from time to time."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._run)
+            while not self._ended.is_set():
+                with trio.move_on_after(PROGRESS_S):
+                    await self._ended.wait()
+                await write(_line(answers.ProgressLine(progress=answers.Progress(done=self._done, of=self._of))))
+        return self._report[0]
+
+    async def _run(self) -> None:
+        try:
+            self._report.append(await trio.to_thread.run_sync(self._check, self._progress))
+        finally:
+            self._ended.set()
+
+    def _progress(self, done: int, of: int) -> None:
+        # This raises in the thread when the client has left, which ends the verification.
+        trio.from_thread.check_cancelled()
+        self._done, self._of = done, of
+
+
+def _vault_report(found: Findings) -> answers.VaultReport:
+    damaged = [
+        answers.RecordDamage(record=show_id("record", each.record), code=each.code, why=each.why)
+        for each in found.damaged
+    ]
+    restored = [show_id("record", record) for record in found.restored]
+    report = answers.VaultReport(ok=not damaged, records=found.records, damaged=damaged, restored=restored)
+    if found.discarded:
+        report.discarded = [show_id("record", record) for record in found.discarded]
+    return report
+
+
+def _log_report(found: LogReport) -> answers.AccessLogReport:
+    changed = [answers.ChangedSeal(seal=seal, why=why) for seal, why in found.changed.items()]
+    return answers.AccessLogReport(
+        ok=not changed,
+        seals=found.seals,
+        lines=found.lines,
+        forgotten=found.forgotten,
+        lost_seals=[list(span) for span in found.lost],
+        changed=changed,
+    )
+
+
+def _ledger_report(report: Report) -> answers.LedgerReport:
+    shown = answers.LedgerReport(ok=report.ok, from_=report.from_height, to=report.to_height, blocks=report.blocks)
+    if (bad := report.first_bad) is not None:
+        shown.first_bad = answers.LedgerDamage(height=bad.height, area=bad.area, why=bad.why)
+    return shown
+
+
+def _line(value: msgspec.Struct) -> bytes:
+    return msgspec.json.encode(value) + b"\n"

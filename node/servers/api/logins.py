@@ -1,0 +1,31 @@
+"""The route by which the operator opens the proof of a login."""
+
+from typing import Annotated
+
+from fastapi import Path
+
+from caretrace.operations.access import LOGIN_PROOF
+from node.hospital.access_log.login_journal import Proof, find_proof
+from node.hospital.member.threads import in_thread
+from node.hospital.services import Services
+from node.servers.api.responses import ProblemError
+from node.servers.api.routes import Reveals, route
+
+LoginDigest = Annotated[str, Path(pattern="^[0-9a-f]{64}$", description="the digest that the ledger has")]
+
+
+class LoginProofs:
+    """Opens the journal of logins, which is sealed to the member's key."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+
+    @route(LOGIN_PROOF.name, reveals=Reveals.NOTHING)
+    async def proof(self, login: LoginDigest) -> Proof:
+        """Who was logged in for a call: SHA-256 of ``key`` and ``said`` is the ``login`` on the ledger."""
+        folder, secrets = self._services.logins_folder, self._services.custodian.encryption_secrets
+        proof = await in_thread(lambda: find_proof(folder, bytes.fromhex(login), secrets), reads_only=True)
+        if proof is None:
+            raise ProblemError(404, "login.not_found", "the journal of this node does not say who this was")
+        return proof

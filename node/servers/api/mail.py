@@ -1,0 +1,96 @@
+"""The routes about e-mail: a person chooses, confirms and removes an address for messages."""
+
+from collections.abc import Awaitable
+from typing import Annotated
+
+from fastapi import Path, Request
+
+from caretrace.answers.people import MailAddress, MailAddresses
+from caretrace.operations import mail as operations
+from caretrace.operations.mail import MailChoice, MailCode
+from node.hospital.mail.mailer import Mailbox, Subscriber
+from node.hospital.mail.messages import MailError, readable_address
+from node.hospital.services import Services
+from node.ledger.contracts.entries import PEOPLE, present_name
+from node.servers.api import authorization
+from node.servers.api.responses import (
+    ProblemError,
+    person,
+    read_body,
+)
+from node.servers.api.routes import (
+    JSON,
+    Reveals,
+    route,
+)
+
+Addressee = Annotated[str, Path(max_length=64, description="the DID of the person who gets the messages")]
+
+
+class MailRoutes:
+    """The routes with which people turn their messages on and off. Each returns their addresses."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's subscriptions."""
+        self._mail = services.mailer.subscriptions
+        self._ledger = services.ledger
+
+    @route(operations.MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    async def mail(self, did: Addressee) -> MailAddresses:
+        """A person's ``confirmed`` address, and a ``pending`` one that waits for its code."""
+        who = person(did, "did")
+        return await self._answer(who, self._mail.show(who))
+
+    @route(
+        operations.CHOOSE_MAIL.name,
+        reveals=Reveals.REGISTRATION,
+        people=authorization.person_in_path,
+        body=JSON.of(MailChoice),
+    )
+    async def choose_mail(self, did: Addressee, request: Request) -> MailAddresses:
+        """Send a code to an ``address``. For the confirmed address, change ``language`` and ``names``."""
+        who, choice = person(did, "did"), await read_body(request, MailChoice)
+        return await self._answer(who, self._mail.choose(who, choice.address, choice.language, names=choice.names))
+
+    @route(
+        operations.CONFIRM_MAIL.name,
+        reveals=Reveals.REGISTRATION,
+        people=authorization.person_in_path,
+        body=JSON.of(MailCode),
+    )
+    async def confirm_mail(self, did: Addressee, request: Request) -> MailAddresses:
+        """Confirm the pending address with its ``code``. The previous address is told."""
+        who, typed = person(did, "did"), await read_body(request, MailCode)
+        return await self._answer(who, self._mail.confirm(who, typed.code))
+
+    @route(operations.END_MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    async def end_mail(self, did: Addressee) -> MailAddresses:
+        """Remove the addresses. The confirmed one is told."""
+        who = person(did, "did")
+        return await self._answer(who, self._mail.turn_off(who))
+
+    async def _answer(self, who: bytes, act: Awaitable[Subscriber]) -> MailAddresses:
+        try:
+            entry = await act
+        except MailError as error:
+            status = 400 if error.code.startswith(("mail.address", "mail.wrong")) else 409
+            raise ProblemError(status, error.code, str(error)) from None
+        known = PEOPLE.get(self._ledger.state, who)
+        if known is None:
+            raise ProblemError(404, "identity.unknown", "nobody is registered under this DID")
+        hospital = present_name(known.member, self._ledger.state)
+        is_available = self._mail.is_on and hospital == self._mail.member
+        confirmed, pending = (_show_mailbox(each, known.signing_key) for each in (entry.confirmed, entry.pending))
+        return MailAddresses(hospital=hospital, available=is_available, confirmed=confirmed, pending=pending)
+
+
+def _show_mailbox(mailbox: Mailbox | None, key: bytes) -> MailAddress | None:
+    if mailbox is None:
+        return None
+    return MailAddress(
+        address=readable_address(mailbox.address),
+        language=mailbox.language,
+        names=mailbox.names,
+        refused=mailbox.is_refused,
+        by_earlier_key=mailbox.key != key,
+    )

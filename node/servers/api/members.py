@@ -1,0 +1,111 @@
+"""The routes about members, about proposals with their votes, and about evidence against members."""
+
+from typing import Annotated
+
+from fastapi import Path, Query
+
+from caretrace.answers.members import (
+    Evidence,
+    EvidencePage,
+    Member,
+    MemberPage,
+    Proposal,
+    ProposalPage,
+)
+from caretrace.operations import members as operations
+from caretrace.protocol.ids import IdKind
+from node.hospital.services import Services
+from node.ledger.contracts.entries import PROPOSALS
+from node.ledger.contracts.members import EVIDENCE
+from node.ledger.views.members import (
+    list_evidence,
+    list_members,
+    list_proposals,
+    show_evidence,
+    show_member,
+    show_proposal,
+)
+from node.ledger.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
+from node.servers.api import authorization
+from node.servers.api.responses import Before, Limit, ShortLimit, TypedId, found, next_after, not_found, typed
+from node.servers.api.routes import (
+    DESK,
+    OFFICER,
+    Reveals,
+    route,
+)
+
+Name = Annotated[str, Path(max_length=32, description="a member's name")]
+
+
+class Members:
+    """The routes about members, proposals and evidence. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._ledger = services.ledger
+        self._moved_to = services.moved_to
+
+    @property
+    def _time_ms(self) -> int:
+        return self._ledger.head.header.time_ms
+
+    @route(operations.MEMBERS.name, reveals=Reveals.NETWORK, people=authorization.anyone, offices=[DESK, OFFICER])
+    async def members(
+        self,
+        after: Annotated[str, Query(max_length=32, description="a name; those behind it follow")] = "",
+        limit: ShortLimit = PAGE_LENGTH_MAX,
+    ) -> MemberPage:
+        """The current members by name, a page at a time."""
+        page = list_members(self._ledger.state, after, limit)
+        page.members, page.height = list(map(self._located, page.members)), self._ledger.head.header.height
+        return page
+
+    @route(operations.MEMBER.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    async def member(self, name: Name) -> Member:
+        """One member, also a removed one."""
+        shown = show_member(self._ledger.state, name)
+        if shown is None:
+            raise not_found("member", "member.unknown")
+        return self._located(shown)
+
+    def _located(self, member: Member) -> Member:
+        """Show a member at its current address, which may be newer than the one on the ledger."""
+        if (moved_to := self._moved_to(member.name)) is not None:
+            member.addresses = list(moved_to)
+        return member
+
+    @route(operations.PROPOSALS.name, reveals=Reveals.NETWORK)
+    async def proposals(
+        self,
+        before: Annotated[str, Query(max_length=64, description="a proposal; those made before it follow")] = "",
+        limit: ShortLimit = PAGE_LENGTH_MAX,
+    ) -> ProposalPage:
+        """Proposals with their votes, the newest first, a page at a time."""
+        raw = typed(IdKind.PROPOSAL, before, "before") if before else None
+        if raw is not None and PROPOSALS.get(self._ledger.state, raw) is None:
+            raise not_found("proposal", "proposal.not_found")
+        return list_proposals(self._ledger.state, self._time_ms, raw, limit)
+
+    @route(operations.PROPOSAL.name, reveals=Reveals.NETWORK)
+    async def proposal(self, proposal: TypedId) -> Proposal:
+        """One proposal with its votes."""
+        shown = show_proposal(self._ledger.state, typed(IdKind.PROPOSAL, proposal, "proposal"), self._time_ms)
+        if shown is None:
+            raise not_found("proposal", "proposal.not_found")
+        return shown
+
+    @route(operations.EVIDENCE.name, reveals=Reveals.NETWORK)
+    async def all_evidence(self, before: Before = "", limit: Limit = LIST_LENGTH_MAX) -> EvidencePage:
+        """Members whose keys signed two contradicting votes, the newest first, a page at a time."""
+        last = typed(IdKind.EVIDENCE, before, "before") if before else None
+        if last is not None and EVIDENCE.get(self._ledger.state, last) is None:
+            raise not_found("evidence", "evidence.not_found")
+        listed = list_evidence(self._ledger.state, limit + 1, last)
+        return EvidencePage(evidence=listed[:limit], next=next_after(listed, limit, lambda each: each.evidence))
+
+    @route(operations.PIECE_OF_EVIDENCE.name, reveals=Reveals.NETWORK)
+    async def evidence(self, evidence: TypedId) -> Evidence:
+        """The evidence against one member's key at one height."""
+        raw = typed(IdKind.EVIDENCE, evidence, "evidence")
+        return found(show_evidence(self._ledger.state, raw), "evidence", "evidence.not_found")

@@ -1,0 +1,379 @@
+"""The routes about messages: patients send requests and read answers and notices, and officers write these."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Annotated, Literal
+
+import msgspec
+from fastapi import Request
+from msgspec.structs import replace
+
+from caretrace.answers.messages import (
+    PatientMessage,
+    PatientMessages,
+    ReceivedRequest,
+    ReceivedRequests,
+    SentNotice,
+    SentRequest,
+)
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.keys.encryption import WORDS_BYTES_MAX, seal_words
+from caretrace.keys.encryption import Words as SealedAbout
+from caretrace.operations.operation import ShortText
+from caretrace.protocol.codec import Bytes64
+from caretrace.protocol.emergency import SealedWords
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RefuseCorrection
+from node.hospital.access_log.days import zone_name, zone_of
+from node.hospital.access_log.ingest import clean
+from node.hospital.access_log.officer import Inquiry, Note, Officer, Reviews
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import unfinished_of
+from node.hospital.messages.announcements import Announcement
+from node.hospital.messages.exchange import (
+    PATIENTS_MAX,
+    SEALED_BYTES_MAX,
+    SHOWN_MAX,
+    UNAVAILABLE,
+    MessageQuery,
+    SealedMessage,
+    SignedRequest,
+)
+from node.hospital.messages.notices import notice
+from node.hospital.messages.store import DUE_MS, Details, Message, Words
+from node.hospital.services import Services
+from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, RECORDS, acts_for
+from node.ledger.contracts.record import CORRECTIONS, correction_of, is_pending
+from node.ledger.contracts.signers import acting_name, acting_names, is_unclaimed
+from node.ledger.views.record import show_erasure
+from node.ledger.views.rendering import show_id, show_time_ms
+from node.servers.api import authorization
+from node.servers.api.delegates import limited_caller
+from node.servers.api.record import Corrections
+from node.servers.api.responses import ProblemError, hint_of, person, read_body, typed, words_of
+from node.servers.api.routes import JSON, OFFICER, OWN_FILES, Reveals, route
+from node.servers.api.staff_access_events import officer_of
+
+MessageId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+_Seconds = Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)]
+_STATUSES = {"message.invalid": 400, "message.not_yours": 403, "message.not_found": 404, "message.too_many": 409}
+_REFUSAL_LIFETIME_S = 3600
+_SEE_MESSAGES = "The hospital has given its reason under Messages."
+
+
+def _problem(code: str, status: int) -> ProblemError:
+    return ProblemError(status, code, words_of(code), hint=hint_of(code))
+
+
+# --- For patients -----------------------------------------------------------------------------------------------------
+
+
+class NewRequest(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """A signed request, or the ``withdrawal`` of the one with this ``id`` (docs/spec/messages.md)."""
+
+    hospital: ShortText
+    patient: ShortText
+    id: MessageId
+    kind: Literal["complaint", "correction", "erasure", "withdrawal"]
+    record: ShortText = ""
+    sealed: Annotated[bytes, msgspec.Meta(max_length=SEALED_BYTES_MAX)] = b""
+    until_s: _Seconds
+    signature: Bytes64
+
+
+class MessagesQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """The caller's pass, the ``patient`` whose pages they use, and the messages that they have ``seen``."""
+
+    until_s: _Seconds
+    signature: Bytes64
+    patient: ShortText = ""
+    seen: Annotated[tuple[MessageId, ...], msgspec.Meta(max_length=SHOWN_MAX)] = ()
+
+
+class PatientMessageRoutes:
+    """The routes of patients, and of those who read for them."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._messages = services.messages
+
+    @route("POST /v1/messages", reveals=Reveals.NOTHING, people=authorization.signer_of_body, body=JSON.of(NewRequest))
+    async def send(self, request: Request) -> SentRequest:
+        """Give a request to a hospital, or withdraw one and erase its words. It may be sent twice."""
+        wish, author, ledger = await read_body(request, NewRequest), _caller(request), self._services.ledger
+        member = acting_name(wish.hospital, ledger.state) if wish.hospital in MEMBER_NAMES.get(ledger.state) else None
+        if member is None:
+            raise ProblemError(404, "member.unknown", "the network has no such hospital now", field="hospital")
+        signed = SignedRequest(
+            hospital=wish.hospital,
+            patient=person(wish.patient, "patient"),
+            author=author,
+            id=bytes.fromhex(wish.id),
+            kind=wish.kind,
+            record=typed(IdKind.RECORD, wish.record, "record") if wish.record else b"",
+            sealed=wish.sealed,
+            until_s=wish.until_s,
+            signature=wish.signature,
+            height=ledger.head.height,
+        )
+        if code := await self._messages.exchange.send(member, signed):
+            raise _problem(code, _STATUSES[code]) if code in _STATUSES else _problem(UNAVAILABLE, 502)
+        # The hospital announces it too, but the caller's next page must already have it.
+        await self._messages.announcements.note(member, Announcement(author, signed.patient, 0, signed.height))
+        return SentRequest(id=wish.id, hospital=member)
+
+    @route(
+        "POST /v1/messages/list",
+        reveals=Reveals.RECORDS,
+        people=authorization.anyone_for_their_part,
+        body=JSON.of(MessagesQuestion),
+    )
+    async def messages(self, request: Request) -> PatientMessages:
+        """The caller's messages at all hospitals: about themselves, and about those for whom they read."""
+        asked, reader, services = await read_body(request, MessagesQuestion), _caller(request), self._services
+        patient, seen = person(asked.patient, "patient") if asked.patient else reader, map(bytes.fromhex, asked.seen)
+        query = MessageQuery(reader, asked.until_s, asked.signature, (), tuple(seen), services.ledger.head.height)
+        if not self._messages.exchange.has_pass(services.custodian.member, query):
+            raise _problem("message.invalid", 400)
+        senders, found, more = await self._senders(reader, patient), list[PatientMessage](), list[int]()
+
+        async def fetch(member: str) -> bool:
+            patients = tuple(senders[member])[:PATIENTS_MAX]
+            if page := await self._messages.exchange.fetch(member, replace(query, patients=patients)):
+                found.extend(_show_message(member, each) for each in page.messages if each.patient in patients)
+                more.append(page.more)
+            return page is not None
+
+        unanswered = await unfinished_of(senders, fetch)
+        return PatientMessages(
+            messages=sorted(found, key=lambda each: (each.ended or each.time, each.id), reverse=True),
+            unanswered=sorted(unanswered),
+            more=sum(more),
+            withheld=authorization.is_patients(request, patient)
+            and bool(await limited_caller(request, services, patient)),
+        )
+
+    async def _senders(self, reader: bytes, patient: bytes) -> dict[str, dict[bytes, None]]:
+        """Return the members to ask, each with its patients. Only the reader's own hospital gets announcements."""
+        state, own = self._services.ledger.state, self._services.custodian.member
+        entry, senders = PEOPLE.get(state, reader), defaultdict[str, dict[bytes, None]](dict)
+        is_home = entry is not None and acts_for(own, entry.member, state)
+        for member in (own,) if is_home else acting_names(MEMBER_NAMES.get(state), state):
+            senders[member] = dict.fromkeys((patient, reader))
+        for each in await self._messages.announcements.senders(reader):
+            if name := acting_name(each.member, state):
+                senders[name][each.patient] = None
+        return senders
+
+
+def _caller(request: Request) -> bytes:
+    if (did := authorization.asker(request)) is None:
+        raise ProblemError(403, "http.not_yours", "only a patient or a delegate can sign this, on the web pages")
+    return did
+
+
+def _show_message(member: str, message: SealedMessage) -> PatientMessage:
+    return PatientMessage(
+        id=message.id.hex(),
+        hospital=member,
+        patient=encode_did(message.patient),
+        kind=message.kind,
+        time=show_time_ms(message.time_ms),
+        author=encode_did(message.author) if message.author else None,
+        record=show_id("record", message.record),
+        due=show_time_ms(message.time_ms + DUE_MS) if message.author else None,
+        outcome=message.outcome or None,
+        ended=show_time_ms(message.ended_ms) if message.outcome else None,
+        is_erased=message.is_erased,
+        is_new=message.is_new,
+        sealed=message.sealed,
+    )
+
+
+# --- For privacy officers ---------------------------------------------------------------------------------------------
+
+
+class RequestsQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """Without a ``patient``, all open requests. ``by`` says who asks, unless they have logged in."""
+
+    patient: ShortText = ""
+    limit: Annotated[int, msgspec.Meta(ge=1, le=1000)] = 200
+    by: ShortText = ""
+
+
+class NewAnswer(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """The answer to the request with this ``id``."""
+
+    patient: ShortText
+    id: MessageId
+    outcome: Literal["agreed", "declined"]
+    words: Words
+    by: ShortText = ""
+
+
+class NewNotice(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """Tells a patient that the look at ``look_time`` was not justified."""
+
+    patient: ShortText
+    look_time: ShortText
+    words: Words = ""
+    by: ShortText = ""
+
+
+async def count_open_requests(services: Services, request: Request) -> int:
+    """Return how many requests wait for this member's answer."""
+    await _add_ledgers_corrections(services, request)
+    return sum((await services.messages.store.open_counts()).values())
+
+
+async def _add_ledgers_corrections(services: Services, request: Request) -> None:
+    """Give each open correction on the ledger a request, unless it has one. The command sends only the call."""
+    store, state, before = services.messages.store, services.ledger.state, None
+    while MEMBERS.get(state, services.custodian.member):
+        page = await Corrections(services).corrections(request, is_open=True, before=before)
+        for each in page.corrections:
+            patient, record = parse_did(each.patient), IdKind.RECORD.parse(each.record)
+            entry = CORRECTIONS.get(state, record)
+            known = [one for one in await store.of(patient) if (one.kind, one.record) == ("correction", record)]
+            if entry and not any(one.is_open or one.ended_ms >= entry.time_ms for one in known):
+                message = Message(
+                    id=entry.transaction[:16],
+                    kind="correction",
+                    time_ms=entry.time_ms,
+                    details=Details(words=each.reason or ""),
+                    author=parse_did(each.requested_by),
+                    record=record,
+                )
+                await store.add(patient, message)
+        if (before := page.next) is None:
+            break
+
+
+class OfficerMessageRoutes:
+    """The routes with which a privacy officer answers requests, and tells patients of looks."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._store, log = services.messages.store, services.own_log
+        names, zone = services.patient_search.names, zone_of(zone_name(services.log_sources))
+        self._inquiry = Inquiry(services.custodian.member, log, names, services.staff, services.ledger, zone)
+        self._reviews = Reviews(log, services.custodian, services.ledger, services.wall_ms)
+
+    def _note(self, act: str, officer: Officer, patients: Iterable[bytes]) -> None:
+        numbers = self._services.own_log.numbers_in_log([*dict.fromkeys(map(encode_did, patients))])
+        self._reviews.note(act, Note(officer, patients=tuple(numbers)))
+
+    @route(
+        "POST /v1/officer/requests",
+        reveals=Reveals.IDENTITY,
+        offices=[OFFICER],
+        view=OWN_FILES,
+        body=JSON.of(RequestsQuestion),
+    )
+    async def requests(self, request: Request) -> ReceivedRequests:
+        """The requests that wait for this hospital's answer, or all requests about one ``patient``."""
+        asked = await read_body(request, RequestsQuestion)
+        officer = officer_of(request, asked.by)
+        await _add_ledgers_corrections(self._services, request)
+        if asked.patient:
+            patient = person(asked.patient, "patient")
+            found = [(patient, each) for each in await self._store.of(patient) if each.author]
+        else:
+            waiting = [did for did, count in (await self._store.open_counts()).items() if count]
+            found = [(did, each) for did in waiting for each in await self._store.of(did) if each.is_open]
+        first = sorted(found, key=lambda each: each[1].time_ms)[: asked.limit]
+        if first:
+            await in_thread(self._note, "requests", officer, [did for did, _ in first])
+        shown = await in_thread(lambda: [self._shown(*each) for each in first], reads_only=True)
+        return ReceivedRequests(requests=shown, total=len(found))
+
+    def _shown(self, patient: bytes, message: Message) -> ReceivedRequest:
+        state, details, record = self._services.ledger.state, message.details, message.record
+        entry = RECORDS.get(state, record) if record else None
+        erasure = show_erasure(state, record) if entry else None
+        return ReceivedRequest(
+            id=message.id.hex(),
+            kind=message.kind,
+            patient=self._inquiry.patient(encode_did(patient)).shown,
+            author=encode_did(message.author),
+            time=show_time_ms(message.time_ms),
+            due=show_time_ms(message.time_ms + DUE_MS),
+            words=details.words,
+            about=clean(details.about, 512),
+            look_time=clean(details.time),
+            reference=clean(details.reference),
+            record=show_id("record", record or None),
+            category=entry.category if entry else None,
+            corrected_by=show_id("record", correction_of(state, record)) if entry else None,
+            erasure=erasure.status if erasure else None,
+            outcome=message.outcome or None,
+            ended=show_time_ms(message.ended_ms) if message.outcome else None,
+            answer=details.answer,
+            answered_by=message.ended_by,
+        )
+
+    @route(
+        "POST /v1/officer/answer", reveals=Reveals.IDENTITY, offices=[OFFICER], view=OWN_FILES, body=JSON.of(NewAnswer)
+    )
+    async def answer(self, request: Request) -> ReceivedRequest:
+        """Answer a request, once. A declined correction is also refused on the ledger."""
+        wish = await read_body(request, NewAnswer)
+        officer, patient, words = officer_of(request, wish.by), person(wish.patient, "patient"), wish.words.strip()
+        if not words:
+            raise ProblemError(400, "request.invalid", "write the answer", field="words")
+
+        def answered(old: Message) -> Message:
+            if old.id.hex() != wish.id or (old.outcome, old.details.answer) == (wish.outcome, words):
+                return old
+            if not old.is_open:
+                raise _problem("message.ended", 409)
+            details, now_ms = replace(old.details, answer=words), self._services.wall_ms()
+            return replace(old, details=details, outcome=wish.outcome, ended_ms=now_ms, ended_by=officer.name)
+
+        found = next((each for each in await self._store.of(patient) if each.id.hex() == wish.id and each.author), None)
+        if found is None:
+            raise _problem("message.not_found", 404)
+        new = answered(found)
+        await in_thread(self._note, "answer", officer, [patient])
+        if (found.kind, wish.outcome) == ("correction", "declined") and found.is_open and found.record:
+            await self._refuse_on_ledger(patient, new)
+        await self._store.change(patient, lambda old: [*map(answered, old)])
+        return await in_thread(self._shown, patient, new, reads_only=True)
+
+    async def _refuse_on_ledger(self, patient: bytes, answered: Message) -> None:
+        """Words on the ledger cannot be erased. So it gets the reason only if the request's words are there too."""
+        context, record = self._services.context, answered.record
+        state, custodian = context.state, context.custodian
+        entry, about = CORRECTIONS.get(state, record), RECORDS.get(state, record)
+        if not (
+            entry and about and is_pending(state, record, entry) and acts_for(context.member, about.custodian, state)
+        ):
+            return
+        text = answered.details.answer.replace("\0", "") if answered.id == entry.transaction[:16] else _SEE_MESSAGES
+        member = MEMBERS.get(state, about.custodian)
+        assert member is not None, "a custodian is a member, or was one"
+        people = (PEOPLE.get(state, did) for did in (patient, entry.delegate) if did and not is_unclaimed(state, did))
+        readers = (custodian.encryption_key, *(each.sealing_key for each in people if each))
+        subject = SealedAbout(custodian.chain_id, patient, member.organisation_key)
+        cut = text.encode()[:WORDS_BYTES_MAX].decode(errors="ignore")
+        call = RefuseCorrection(record, tuple(SealedWords(key, seal_words(key, cut, subject)) for key in readers))
+        if not isinstance(result := await context.send(call, context.now_s() + _REFUSAL_LIFETIME_S), bytes):
+            raise ProblemError(503, result.code, f"the ledger did not take the refusal: {result.detail}")
+
+    @route(
+        "POST /v1/officer/notice", reveals=Reveals.NOTHING, offices=[OFFICER], view=OWN_FILES, body=JSON.of(NewNotice)
+    )
+    async def tell(self, request: Request) -> SentNotice:
+        """Tell a patient that a look was not justified. The same notice is stored once."""
+        wish, state = await read_body(request, NewNotice), self._services.ledger.state
+        officer, patient = officer_of(request, wish.by), person(wish.patient, "patient")
+        if PEOPLE.get(state, patient) is None:
+            raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
+        details = Details(words=wish.words.strip(), time=clean(wish.look_time))
+        message = notice("unjustified", details, self._services.wall_ms(), details.time, details.words)
+        await in_thread(self._note, "notice", officer, [patient])
+        await self._store.add(patient, message)
+        shown = [await self._store.shown_to(each, patient) for each in self._store.readers(patient)]
+        return SentNotice(id=message.id.hex(), readers=sum(any(one.id == message.id for one in each) for each in shown))

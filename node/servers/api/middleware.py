@@ -1,0 +1,208 @@
+"""The gate that every request to node, token socket and gateway passes. It enforces what ``routes`` declares.
+
+1. It finds the request's declaration. A request without one reaches no route.
+2. It refuses a body above the route's limit: before reading it, or at the limit if it comes in chunks.
+3. The ``Entrance`` identifies the caller, and checks that the declaration admits them.
+4. If an office has looked at patients, the gate holds the answer until the note is on the disk.
+5. It writes refusals and the acts of offices to the security log.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+from starlette.datastructures import URL, Headers, MutableHeaders
+from starlette.exceptions import HTTPException
+from starlette.middleware.exceptions import ExceptionMiddleware
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from node.servers.api.responses import ProblemError, answer_http_error, answer_problem
+from node.servers.api.routes import ONE_RECORD, OPTIONAL, Route, RouteTable
+from node.servers.api.security_log import CHANGING_ROUTES, SecurityLog
+
+ONLY_FOR_HEADER = "caretrace-only-for"
+"""Names the member for which a route has filtered its answer, whatever it left out."""
+_REFUSED = (401, 403, 413, 429)
+
+ErrorHandlers = Mapping[Any, Callable[[Request, Exception], Coroutine[Any, Any, Response]]]
+
+
+class Entrance(ABC):
+    """One way into a program, with its own kind of login."""
+
+    def __init__(self, table: RouteTable, events: SecurityLog, record_bytes_max: int = 0) -> None:
+        """Lead to the routes of ``table``."""
+        self.table = table
+        self.events = events
+        self.record_bytes_max = record_bytes_max
+
+    async def find(self, request: Request) -> Route | None:
+        """Return the declaration of a request, and give the request the parameters in its path."""
+        found, request.scope["path_params"] = self.table.find(request.method, request.scope["path"])
+        return found
+
+    @abstractmethod
+    def admit(self, route: Route | None, request: Request) -> AbstractAsyncContextManager[None]:
+        """Raise an error unless the caller may use the route. The context lasts until the request is answered.
+
+        It names the caller in ``scope["who"]``, and an office's holder in ``scope["office"]``. If it reads the body, it
+        leaves that in ``scope["body"]``.
+        """
+
+    async def note(self, route: Route, request: Request, answer: bytes) -> None:
+        """Store which patients an office's holder is about to see. Only a node can."""
+        raise NotImplementedError
+
+
+class Gate:
+    """ASGI middleware that lets a request through only as its route declares."""
+
+    def __init__(self, app: ASGIApp, entrance: Entrance, errors: ErrorHandlers | None = None) -> None:
+        """Guard ``app``. ``errors`` answer what the entrance raises, beside ``ProblemError``."""
+        self._app = app
+        self._entrance = entrance
+        handlers = {ProblemError: answer_problem, HTTPException: answer_http_error, **(errors or {})}
+        self._guarded = ExceptionMiddleware(self._pass, handlers)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer one request, and log it if it is a security event."""
+        # The token socket hands the requests that have passed its gate to the operator's app.
+        if scope["type"] != "http" or "declared" in scope:
+            await self._app(scope, receive, send)
+            return
+
+        async def logging(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                if "only_for" in scope:
+                    MutableHeaders(scope=message)[ONLY_FOR_HEADER] = scope["only_for"]
+                self._log(scope, message["status"])
+            await send(message)
+
+        await self._guarded(scope, receive, logging)
+
+    async def _pass(self, scope: Scope, receive: Receive, send: Send) -> None:
+        entrance = self._entrance
+        scope["declared"] = route = await entrance.find(Request(scope))
+        bytes_max = (route.body if route else OPTIONAL).bytes_max
+        receive = _limited(scope, receive, entrance.record_bytes_max if bytes_max is ONE_RECORD else bytes_max)
+        request = Request(scope, receive)
+        scope["at_entrance"] = True
+        async with entrance.admit(route, request):
+            scope["at_entrance"] = False
+            if route is None:
+                await self._unknown(scope)(scope, receive, send)
+                return
+            if "body" in scope:
+                receive = BodyReplay(scope["body"], receive)
+            held = list[Message]()
+
+            async def holding(message: Message) -> None:
+                is_look = "office" in scope and bool(route.reveals.noted_as)
+                if held or (is_look and 200 <= message.get("status", 0) < 300):
+                    held.append(message)
+                else:
+                    await send(message)
+
+            await self._app(scope, receive, holding)
+            if held:
+                await entrance.note(route, request, b"".join(each.get("body", b"") for each in held))
+            for message in held:
+                await send(message)
+
+    def _unknown(self, scope: Scope) -> Response:
+        """Redirect a path that ends with a needless slash, as routers do.
+
+        Raises:
+            HTTPException: there is no such path, or it has other methods.
+        """
+        table, path = self._entrance.table, scope["path"]
+        if methods := table.methods(path):
+            raise HTTPException(405, headers={"Allow": ", ".join(methods)})
+        if not table.methods(path.rstrip("/")):
+            raise HTTPException(404)
+        return RedirectResponse(str(URL(scope={**scope, "path": path.rstrip("/")})))
+
+    def _log(self, scope: Scope, status: int) -> None:
+        route: Route | None = scope.get("declared")
+        events, code = self._entrance.events, scope.get("problem", "")
+        facts = {"route": route.name if route else "", "status": status, "code": code}
+        if route and status < 300 and (change := scope.get("change") or CHANGING_ROUTES.get(route.name)):
+            events.write("file.change", scope, change=change, **facts)
+        # An entrance answers 404 for what does not concern the caller.
+        if code and (status in _REFUSED or (status == 404 and scope.get("at_entrance"))):
+            is_token = status == 401 and code.startswith(("token.", "signature."))
+            events.write("token.refused" if is_token else "request.refused", scope, **facts)
+        elif route and "office" in scope and (route.method != "GET" or route.reveals.noted_as):
+            events.write("office.act", scope, office=scope["office"].office, **facts)
+        else:
+            events.count_dropped()
+
+
+class NoBodies:
+    """ASGI middleware for the ports that only answer health checks and metrics: it refuses every body."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        """Guard ``app``."""
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer one request."""
+        try:
+            receive = _limited(scope, receive, 0) if scope["type"] == "http" else receive
+        except ProblemError as problem:
+            await problem(scope, receive, send)
+        else:
+            await self._app(scope, receive, send)
+
+
+def _limited(scope: Scope, receive: Receive, bytes_max: int) -> Receive:
+    """Return a ``receive`` that counts the body.
+
+    Raises:
+        ProblemError: the request announces a larger body. The result raises the same when more arrives.
+    """
+    announced, received = Headers(scope=scope).get("content-length", ""), 0
+
+    def require_within(size_bytes: int) -> None:
+        if size_bytes > bytes_max:
+            detail = f"the body is too large: this path accepts at most {bytes_max} bytes"
+            raise ProblemError(413, "http.body_too_large", detail)
+
+    async def counting() -> Message:
+        nonlocal received
+        message = await receive()
+        received += len(message.get("body", b""))
+        require_within(received)
+        return message
+
+    require_within(int(announced) if announced.isdecimal() else 0)
+    return counting
+
+
+class BodyReplay:
+    """Replays a body that was already read, followed by any later messages."""
+
+    def __init__(self, body: bytes, receive: Receive) -> None:
+        """Replay ``body``, then continue with ``receive``."""
+        self._body: bytes | None = body
+        self._receive = receive
+
+    async def __call__(self) -> Message:
+        """Return the next message."""
+        if self._body is None:
+            return await self._receive()
+        body, self._body = self._body, None
+        return {"type": "http.request", "body": body, "more_body": False}
+
+
+async def whole(receive: Receive) -> bytes:
+    """Read a request's whole body. The gate has limited its size."""
+    pieces, has_more = [], True
+    while has_more:
+        message = await receive()
+        pieces.append(message.get("body", b""))
+        has_more = message.get("more_body", False)
+    return b"".join(pieces)

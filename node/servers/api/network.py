@@ -1,0 +1,51 @@
+"""The routes with which an operator watches the network: the newest blocks, and the last hour."""
+
+from typing import Annotated
+
+import trio
+from fastapi import Query, Request
+
+from caretrace.answers.network import BlockList, LastHour
+from caretrace.operations import node as operations
+from node.hospital.services import Services
+from node.ledger.views.blocks import summarise_block
+from node.servers.api.authorization import viewer_of
+from node.servers.api.routes import Reveals, filtered, route
+
+BLOCKS_MAX = 20
+CALLS_MAX = 100
+
+
+class NetworkWatch:
+    """The routes behind the operator's page of the network. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+
+    @route(operations.BLOCKS.name, reveals=Reveals.TRANSACTIONS, view=filtered())
+    async def blocks(
+        self,
+        request: Request,
+        before: Annotated[int | None, Query(ge=1, description="a height; the blocks below it follow")] = None,
+        limit: Annotated[int, Query(ge=1, le=BLOCKS_MAX)] = 5,
+        calls: Annotated[int, Query(ge=0, le=CALLS_MAX, description="how many calls of each block to examine")] = 20,
+    ) -> BlockList:
+        """The newest stored blocks, each with its signatures and the kinds of its first calls."""
+        ledger, blocks = self._services.ledger, []
+        top = ledger.head.header.height
+        if before is not None:
+            top = min(top, before - 1)
+            ledger.check_history(top)
+        for height in range(top, max(top - limit, ledger.history_from - 1), -1):
+            blocks.append(summarise_block(ledger, height, viewer_of(request), calls))
+            await trio.lowlevel.checkpoint()
+        return BlockList(blocks=blocks)
+
+    @route("GET /v1/last-hour", reveals=Reveals.NETWORK)
+    async def last_hour(self) -> LastHour:
+        """Calls, times to commit, lag, failures, changes of leader and votes, as this node has seen them.
+
+        It has a sample of each 10 s, and the newest 100 events.
+        """
+        return self._services.last_hour()

@@ -1,0 +1,797 @@
+"""The privacy officer's routes. Each look is noted in the hospital's own log before it is answered.
+
+Names travel in bodies, because addresses may be logged.
+"""
+
+import copy
+import dataclasses
+import heapq
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from datetime import UTC, date, datetime
+from functools import cache, cached_property
+from itertools import pairwise
+from typing import Annotated, TypeVar
+
+import msgspec
+from fastapi import Query, Request
+from msgspec.structs import asdict
+
+from caretrace.answers.access_log import LookPage
+from caretrace.answers.officer import (
+    AccountActivity,
+    AccountSearch,
+    ActingOfficer,
+    AffectedPatient,
+    BreachReport,
+    CaseLook,
+    ComplaintNote,
+    FoundAccounts,
+    FoundPatients,
+    InboxCounts,
+    KindCount,
+    KnownPatient,
+    ListScope,
+    LogDeliveries,
+    LogDelivery,
+    MarkedLines,
+    OfficerCase,
+    OfficerCases,
+    OfficerNote,
+    OfficerNotes,
+    OfficeSignature,
+    OfficeSignatures,
+    OpenComplaint,
+    OpenComplaints,
+    PatientStay,
+    PatientVisit,
+    ReviewFinding,
+    ReviewHistory,
+    ServiceDepartment,
+    SignedReview,
+    SourceCoverage,
+    StaffAccount,
+    StoredTables,
+    UnusualLook,
+    UnusualLooks,
+)
+from caretrace.keys.did import is_did
+from caretrace.operations import officer as operations
+from caretrace.operations.access_log import OFFICERS_LOOKS, STORE_TABLES
+from caretrace.operations.officer import (
+    AccountsQuestion,
+    BreachQuestion,
+    CasesQuestion,
+    Judgement,
+    NewComplaint,
+    NewMistake,
+    NewReview,
+    OfficerQuestion,
+    OfficerSearch,
+    PeriodQuestion,
+)
+from caretrace.operations.operation import Operation
+from caretrace.protocol.receipt import verify_receipt
+from node.formats.fhir.patient_matching import birth_dates
+from node.hospital.access_log.anomaly_rules import (
+    DAY_MS,
+    NOTICE_MS,
+    Account,
+    Scope,
+    Tables,
+    plain_id,
+)
+from node.hospital.access_log.case_lists import CaseLists
+from node.hospital.access_log.checkpoints import NamePolicy
+from node.hospital.access_log.days import day_of, zone_name, zone_of
+from node.hospital.access_log.deliveries import Mistake, StoredDelivery
+from node.hospital.access_log.entries import Line, LogPage
+from node.hospital.access_log.ingest import clean
+from node.hospital.access_log.login_journal import signatures_since
+from node.hospital.access_log.officer import (
+    FOUND_MAX,
+    Finding,
+    Inquiry,
+    LoggedReview,
+    Look,
+    Note,
+    Officer,
+    OpenCase,
+    Patient,
+    Review,
+    Reviews,
+    Tally,
+    kind_of,
+    points_of,
+)
+from node.hospital.access_log.store import END_MS, Complaint, Visit
+from node.hospital.member.threads import in_thread
+from node.hospital.services import Services
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.views.emergency import list_cases
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api.access_log import PAGE_LINES, AccessHistoryRoutes, Before, Limit, Member, Short, Start, Whose
+from node.servers.api.messages import count_open_requests
+from node.servers.api.responses import ProblemError, read_body
+from node.servers.api.routes import (
+    JSON,
+    OFFICER,
+    OWN_FILES,
+    Reveals,
+    route,
+)
+from node.servers.api.staff_access_events import officer_of
+from node.servers.api.trail import AskedPeriod
+
+AFFECTED_MAX = 100_000
+FIRST_REVIEW_MS = 7 * DAY_MS
+LATE_MS = 2 * DAY_MS
+"""Without seals, a list begins this long before the end of the last review, because extracts arrive late."""
+_PERIOD_MS = 30 * DAY_MS
+CASE_DUE_MS = 7 * DAY_MS
+"""A case is due this long after its first open look. No law sets this time."""
+COMPLAINT_DUE_MS = 28 * DAY_MS
+"""GDPR Article 12(3) gives a month for the answer to a request. This is the shortest month."""
+_STAYS_SHOWN = 20
+_TABLES_BYTES_MAX = 1 << 20
+_AGAIN = "it may have changed: list the accesses again"
+
+By = Annotated[str, Query(max_length=200, description="who asks, unless they have logged in")]
+ForPatient = Annotated[bool, Query(description="withhold the names of staff as the settings do for patients")]
+
+
+A = TypeVar("A", bound=OfficerQuestion)
+R = TypeVar("R")
+_Work = Callable[["OfficerRoutes", A, Officer], R]
+
+
+def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "") -> Callable[[_Work[A, R]], object]:
+    """Declare the route of an operation. Its method runs in a thread, and gets the question and the officer."""
+    body = JSON.of(operation.question)
+    # A node that stops does not wait for a long list. Its note is stored whole or not at all.
+    is_list = issubclass(operation.question, PeriodQuestion)
+
+    def declare(work: _Work[A, R]) -> object:
+        async def answer(self: "OfficerRoutes", request: Request) -> R:
+            asked = await read_body(request, operation.question)
+            return await in_thread(work, self, asked, officer_of(request, asked.by), reads_only=is_list)
+
+        answer.__name__, answer.__doc__ = work.__name__, work.__doc__
+        answer.__annotations__["return"] = operation.answer
+        return route(operation.name, reveals=reveals, offices=[OFFICER], fresh=fresh, body=body)(answer)
+
+    return declare
+
+
+class OfficerRoutes:
+    """The routes with which a privacy officer looks into this hospital's accesses."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._log, self._names = services.own_log, services.patient_search.names
+        self._zone_name = zone_name(services.log_sources)
+        member, self._zone = services.custodian.member, zone_of(self._zone_name)
+        self._inquiry = Inquiry(member, self._log, self._names, services.staff, services.ledger, self._zone)
+        self._reviews = Reviews(self._log, services.custodian, services.ledger, services.wall_ms)
+        self._case_lists = CaseLists(self._inquiry, services.wall_ms)
+
+    @cached_property
+    def _looks(self) -> dict[bool, AccessHistoryRoutes]:
+        """The one list as patients see it (true), and with the names of all staff."""
+        services, with_names = self._services, copy.copy(self._services.patient_logs)
+        with_names.policy = NamePolicy()
+        return {
+            True: AccessHistoryRoutes(services),
+            False: AccessHistoryRoutes(dataclasses.replace(services, patient_logs=with_names)),
+        }
+
+    def _note_patients(self, act: str, officer: Officer, patients: Sequence[str]) -> None:
+        self._reviews.note(act, Note(officer, patients=tuple(self._log.numbers_in_log(patients))))
+
+    @_for_officers(operations.PATIENTS, Reveals.IDENTITY)
+    def patients(self, search: OfficerSearch, officer: Officer) -> FoundPatients:
+        """Find patients by a ``text``: a hospital number, a complaint's number, a DID, a transaction, or a name."""
+        days = birth_dates(search.birth_date, self._services.patient_search.today)
+        if search.birth_date.strip() and not days:
+            raise ProblemError(400, "search.birth_date", "this is not a possible birth date", field="birth_date")
+        found = self._inquiry.find_patients(_required(search.text, "text"), days)
+        self._note_patients("find", officer, [each.ids[0] for each in found[:FOUND_MAX]])
+        return FoundPatients(
+            patients=[self._with_complaints(each) for each in found[:FOUND_MAX]], more=len(found) > FOUND_MAX
+        )
+
+    def _with_complaints(self, patient: Patient) -> KnownPatient:
+        shown = patient.shown
+        shown.complaints = [*map(_show_complaint, self._log.complaints_of(patient.ids))]
+        return shown
+
+    @route(OFFICERS_LOOKS.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_FILES)
+    async def looks(
+        self,
+        request: Request,
+        whose: Whose,
+        period: AskedPeriod,
+        before: Before = END_MS,
+        limit: Limit = PAGE_LINES,
+        for_patient: ForPatient = False,
+        by: By = "",
+    ) -> LookPage:
+        """A patient's one list, like ``/v1/looks``, with the names of this hospital's staff."""
+        answer = await self._looks[for_patient].looks(request, whose, period, before, limit)
+        await in_thread(self._note_patients, "patient", officer_of(request, by), [whose.patient or whose.number])
+        return answer
+
+    @route("GET /v1/officer/seals", reveals=Reveals.TRAIL, offices=[OFFICER], view=OWN_FILES)
+    async def seals(
+        self, request: Request, whose: Whose, member: Member, log: Short, seal: Start = None, by: By = ""
+    ) -> LogPage:
+        """The proofs for one log of a patient's list, like ``/v1/looks/seals``. The node notes this look too."""
+        answer = await self._looks[False].seals(request, whose, member, log, seal)
+        await in_thread(self._note_patients, "patient", officer_of(request, by), [whose.patient or whose.number])
+        return answer
+
+    @_for_officers(operations.COMPLAINT, Reveals.IDENTITY)
+    def complaint(self, asked: NewComplaint, officer: Officer) -> KnownPatient:
+        """Note a complaint's ``number`` for a ``patient``. ``replace`` takes the number from another patient."""
+        if not any(each.isalnum() for each in asked.number):
+            raise ProblemError(400, "request.invalid", "give the complaint's number", field="number")
+        found = self._inquiry.find_patients(asked.patient, ()) if _is_id(asked.patient) else []
+        if (patient := next((each for each in found if asked.patient in each.ids), None)) is None:
+            raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
+        complaint = Complaint(clean(asked.number), clean(asked.note, 512), officer.name, self._services.wall_ms())
+        if (known := self._log.complaint(asked.number)) and known[0] in patient.ids:
+            complaint = msgspec.structs.replace(known[1], note=complaint.note or known[1].note)
+        elif known and not asked.replace:
+            detail = f"the complaint {known[1].number} is about another patient"
+            raise ProblemError(409, "complaint.another", detail, field="number", hint="check the number, or replace it")
+        if asked.answered is not None:
+            complaint = msgspec.structs.replace(complaint, is_answered=asked.answered)
+        self._note_patients("complaint", officer, [asked.patient])
+        self._log.keep_complaint(asked.patient, complaint)
+        return self._with_complaints(patient)
+
+    @_for_officers(operations.COMPLAINTS, Reveals.IDENTITY)
+    def complaints(self, asked: PeriodQuestion, officer: Officer) -> OpenComplaints:
+        """The complaints of any time that are not answered yet, the oldest first, and when each answer is due."""
+        found = self._log.open_complaints()
+        self._note_patients("complaints", officer, [patient for patient, _ in found[: asked.limit]])
+        shown = [
+            OpenComplaint(
+                **asdict(_show_complaint(each)),
+                due=show_time_ms(each.time_ms + COMPLAINT_DUE_MS),
+                patient=self._inquiry.patient(patient).shown,
+            )
+            for patient, each in found[: asked.limit]
+        ]
+        return OpenComplaints(complaints=shown, total=len(found))
+
+    @_for_officers(operations.ACCOUNTS, Reveals.STAFF)
+    def accounts(self, search: OfficerSearch, _: Officer) -> FoundAccounts:
+        """Find the accounts of people and programs by a ``text``: an id in the log, a DID, or a name."""
+        found = self._inquiry.find_accounts(_required(search.text, "text"))
+        return FoundAccounts(accounts=[*map(_account, found[:FOUND_MAX])], more=len(found) > FOUND_MAX)
+
+    def _scope(self, asked: PeriodQuestion) -> Scope:
+        end_ms = self._services.wall_ms() if asked.until_ms is None else asked.until_ms
+        from_ms = max(0, end_ms - _PERIOD_MS) if asked.from_ms is None else asked.from_ms
+        if asked.until_ms is not None and asked.until_ms <= from_ms:
+            raise ProblemError(400, "period.reversed", "the period ends before it begins", field="until_ms")
+        return Scope(from_ms, asked.until_ms)
+
+    def _chosen(self, asked: AccountsQuestion) -> list[Account]:
+        known = self._inquiry.accounts()
+        found = {key: self._inquiry.account(key, known) for key in asked.accounts}
+        if unknown := [key for key, account in found.items() if account is None]:
+            raise ProblemError(404, "account.not_found", f"there is no account {clean(unknown[0])}", field="accounts")
+        return list(dict.fromkeys(filter(None, found.values())))
+
+    @_for_officers(operations.PERSON, Reveals.TRAIL)
+    def person(self, asked: AccountsQuestion, officer: Officer) -> AccountActivity:
+        """What some ``accounts`` have looked at in a period, and whom they have searched for; newest first."""
+        accounts, scope, counts = self._chosen(asked), self._scope(asked), Counter[str]()
+        self._reviews.note("person", Note(officer, accounts=tuple(each.key for each in accounts), scope=scope))
+
+        def every() -> Iterator[tuple[str, Visit]]:
+            for patient, visits in self._inquiry.visits(accounts, scope):
+                counts.update(visits=len(visits), accesses=sum(each.count for each in visits))
+                yield from ((patient, each) for each in visits)
+
+        newest = heapq.nlargest(asked.limit, every(), key=lambda each: each[1].last_ms)
+        searches, total, damaged = self._searches(accounts, scope, asked.limit)
+        return AccountActivity(
+            accounts=[*map(_account, accounts)],
+            scope=_show_scope(scope),
+            visits=[_visit(visit, self._inquiry.patient(patient)) for patient, visit in newest],
+            total=counts["visits"],
+            accesses=counts["accesses"],
+            searches=searches,
+            searches_total=total,
+            searches_damaged=damaged,
+        )
+
+    def _searches(self, accounts: Sequence[Account], scope: Scope, limit: int) -> tuple[list[AccountSearch], int, int]:
+        """Return the newest searches of some accounts, the number of all, and that of damaged notes."""
+        ids, until_ms = {plain_id(each.id) for each in accounts}, scope.until_ms or self._services.wall_ms() + 1
+        notes = list(self._services.patient_search.notes.read(_day(scope.from_ms), _day(until_ms)))
+        # The note of an office names its person as "SUBJECT at CLIENT".
+        own = [
+            n for n in notes if n and scope.from_ms <= n.time_ms < until_ms and plain_id(n.who.split(" at ")[0]) in ids
+        ]
+        shown = [
+            AccountSearch(
+                time=show_time_ms(note.time_ms),
+                typed=", ".join(filter(None, (note.number, note.name, note.birth_date))),
+                everywhere=note.everywhere,
+                found=[self._inquiry.patient(each).shown for each in note.found if _is_id(each)],
+            )
+            for note in own[:limit]
+        ]
+        return shown, len(own), notes.count(None)
+
+    @_for_officers(operations.UNUSUAL, Reveals.TRAIL)
+    def unusual(self, asked: PeriodQuestion, officer: Officer) -> UnusualLooks:
+        """The unusual accesses of a period, or those since the last review. ``gaps`` says what was not checked."""
+        (scope, judged), tally = self._to_review(asked), Tally()
+        first = heapq.nlargest(
+            asked.limit,
+            self._inquiry.unusual(scope, tally),
+            key=lambda look: (look.id not in judged, points_of(look), look.visit.last_ms),
+        )
+        list_id = self._reviews.note("unusual", Note(officer, scope=scope, listed=tally.unusual, gaps=tally.gaps))
+        looks = [self._look(look, judged.get(look.id)) for look in first]
+        return UnusualLooks(
+            list_id=list_id,
+            scope=_show_scope(scope),
+            visits=tally.visits,
+            explained=tally.explained,
+            unusual=tally.unusual,
+            reasons=tally.reasons,
+            gaps=tally.gaps,
+            looks=looks,
+        )
+
+    @route("GET /v1/officer/inbox", reveals=Reveals.NETWORK, offices=[OFFICER])
+    async def inbox(self, request: Request) -> InboxCounts:
+        """How much waits for the officer. It names nobody, so a page can ask often, and the node notes no look."""
+        return await in_thread(self._counts, await count_open_requests(self._services, request), reads_only=True)
+
+    def _counts(self, requests: int) -> InboxCounts:
+        ledger, member = self._services.ledger, self._services.custodian.member
+        state, entry = ledger.state, MEMBERS.get(ledger.state, member)
+        emergencies, before = 0, None
+        while entry:
+            page = list_cases(state, entry.organisation_key, ledger.head.header.time_ms, before=before, is_open=True)
+            emergencies += sum(member in each.reviewers for each in page.cases)
+            if (before := page.next) is None:
+                break
+        changes = self._inquiry.additions + self._inquiry.removals
+        complaints = len(self._log.open_complaints())
+        return InboxCounts(emergencies=emergencies, complaints=complaints, changes=changes, requests=requests)
+
+    @_for_officers(operations.CASES, Reveals.TRAIL)
+    def cases(self, asked: CasesQuestion, officer: Officer) -> OfficerCases:
+        """The cases among the accesses of a period, or among those since the last review. Each says why it is one."""
+        scope, judged = self._to_review(asked)
+        if asked.list_id:
+            made = self._case_lists.seen(self._seen_list(officer, asked.list_id)[2])
+        else:
+            # A period such as "the last 7 days" moves with the clock.
+            closed = sum(bool(each.review and each.review.scope.is_pending) for each in self._reviews.all())
+            made = self._case_lists.current((asked.from_ms, asked.until_ms, scope.seal, closed), scope)
+        scope, cases, services, tally = made.scope, made.cases, made.services, made.tally
+        still_open = [each for each in cases if any(look.id not in judged for look in each.looks)]
+        shown = [*{each.id: each for each in (*still_open, *cases)}.values()]
+        if asked.case and not (shown := [each for each in shown if each.id == asked.case.strip().lower()]):
+            raise ProblemError(404, "review.look_unknown", f"the list has no case {clean(asked.case)}", hint=_AGAIN)
+        listed = sum(len(each.looks) for each in cases)
+        return OfficerCases(
+            list_id=self._reviews.note("cases", Note(officer, scope=scope, listed=listed, gaps=tally.gaps)),
+            changes=made.additions + made.removals,
+            scope=msgspec.structs.replace(_show_scope(scope), listed=show_time_ms(made.time_ms)),
+            zone=self._zone_name or None,
+            visits=tally.visits,
+            explained=tally.explained,
+            total=len(cases),
+            open=len(still_open),
+            cases=[self._case(each, judged, asked.looks) for each in shown[: asked.limit]],
+            services=[
+                ServiceDepartment(department=each.group, people=each.people, looks=each.looks) for each in services
+            ],
+            coverage=self._log.coverage(self._zone),
+            gaps=tally.gaps,
+        )
+
+    def _case(self, found: OpenCase, judged: Mapping[str, str], most: int) -> OfficerCase:
+        case, looks = found
+        without_verdict = [each for each in looks if each.id not in judged]
+        return OfficerCase(
+            case=found.id,
+            kind=case.kind,
+            reasons=[*dict.fromkeys(reason for each in looks for reason in each.reasons)],
+            people=len({each.contact.staffer.id for each in looks}),
+            patients=len({each.contact.patient for each in looks}),
+            count=case.size or None,
+            usual=case.usual if case.size else None,
+            first=show_time_ms(looks[0].visit.first_ms),
+            last=show_time_ms(max(each.visit.last_ms for each in looks)),
+            due=show_time_ms((without_verdict or looks)[0].visit.first_ms + CASE_DUE_MS),
+            total=len(looks),
+            open=len(without_verdict),
+            looks=[
+                CaseLook(
+                    **asdict(self._look(each, judged.get(each.id))), department=each.contact.group, stays=_stays(each)
+                )
+                for each in looks[:most]
+            ],
+        )
+
+    def _to_review(self, asked: PeriodQuestion) -> tuple[Scope, dict[str, str]]:
+        """Return the scope of a list, and the digest of each look's newest verdict."""
+        reviews = [each.review for each in self._reviews.all() if each.review]
+        is_pending = asked.from_ms is None and asked.until_ms is None
+        scope, settled = self._pending(reviews) if is_pending else self._scope(asked), self._log.settled()
+        judged = {look: digest for review in reviews for look, _, digest in review.findings}
+        return msgspec.structs.replace(scope, seal=None if settled < 0 else settled), judged
+
+    def _pending(self, reviews: Sequence[Review]) -> Scope:
+        last = max((each for each in reviews if each.scope.is_pending), key=lambda each: each.listed_ms, default=None)
+        if last is None:
+            return Scope(max(0, self._services.wall_ms() - FIRST_REVIEW_MS), is_pending=True)
+        if last.scope.seal is None:
+            return Scope(max(0, last.newest_ms - LATE_MS), is_pending=True)
+        return Scope(after_seal=last.scope.seal, is_pending=True)
+
+    def _look(self, look: Look, digest: str | None) -> UnusualLook:
+        finding = self._reviews.finding(digest) if digest else None
+        return UnusualLook(
+            **asdict(_visit(look.visit, look.patient)),
+            look=look.id,
+            reasons=list(look.reasons),
+            verdict=finding.judged.verdict if finding else None,
+            reason=finding.judged.reason if finding else None,
+        )
+
+    def _seen_list(self, officer: Officer, list_id: str) -> tuple[Line, Note, Scope]:
+        seen = self._reviews.find_list(officer, list_id)
+        if seen is None or seen[1].scope is None:
+            detail = f"{officer.name} has not seen such a list"
+            hint = "list the unusual accesses first, under the same name (--by), or give the list's id (--list)"
+            raise ProblemError(404, "review.no_list", detail, field="list_id", hint=hint)
+        return *seen, seen[1].scope
+
+    @_for_officers(operations.REVIEW, Reveals.TRAIL, fresh="a signed review")
+    def review(self, asked: NewReview, officer: Officer) -> SignedReview:
+        """Sign a review of a list of unusual accesses that the sender has seen: ``list_id``, or else their newest."""
+        if not officer.logged_in:
+            _required(asked.by, "by")
+        line, note, scope = self._seen_list(officer, asked.list_id)
+        judged = {each.look.strip().lower(): each for each in asked.findings}
+        if len(judged) < len(asked.findings):
+            raise ProblemError(400, "review.twice", "one look has two verdicts", field="findings")
+        if not all(clean(each.reason) for each in asked.findings):
+            raise ProblemError(400, "review.no_reason", "each verdict needs a reason", field="findings")
+        looks, cases = self._listed(
+            line.act, scope, lambda look: look.id in judged or officer.has(look.visit.account), judged
+        )
+        # A verdict on one look overrides that on its case.
+        verdicts = {look.id: judged[name] for name, case in cases.items() for look in case.looks}
+        verdicts |= {name: each for name, each in judged.items() if name not in cases}
+        self._require_not_own(
+            officer, {k: v for k, v in looks.items() if k in verdicts or not asked.keep_open}, verdicts
+        )
+        if missing := verdicts.keys() - looks.keys():
+            detail = f"the list has no look or case {clean(min(missing))}"
+            raise ProblemError(409, "review.look_unknown", detail, field="findings", hint=_AGAIN)
+        if asked.keep_open:
+            note = msgspec.structs.replace(note, scope=msgspec.structs.replace(scope, is_pending=False))
+        found = [(looks[look].number, _finding(looks[look], each)) for look, each in verdicts.items()]
+        return self._signed(self._reviews.sign(officer, clean(asked.note, 512), (line, note), found), [])
+
+    def _listed(
+        self, act: str, scope: Scope, is_wanted: Callable[[Look], bool], names: Collection[str]
+    ) -> tuple[dict[str, Look], dict[str, OpenCase]]:
+        """Return the wanted looks of a list, and the cases with some names, whose looks are wanted too."""
+        if act == "unusual":
+            return {each.id: each for each in self._inquiry.unusual(scope, Tally()) if is_wanted(each)}, {}
+        cases = {each.id: each for each in self._case_lists.seen(scope).cases}
+        looks = (look for name, case in cases.items() for look in case.looks if name in names or is_wanted(look))
+        return {each.id: each for each in looks}, {name: each for name, each in cases.items() if name in names}
+
+    def _require_not_own(self, officer: Officer, looks: Mapping[str, Look], judged: Collection[str]) -> None:
+        """Refuse a verdict on one's own look, and the review of a list with one that nobody else has judged."""
+        if own := {name for name, look in looks.items() if officer.has(look.visit.account)}:
+            reviews = (each.review for each in self._reviews.all() if each.review)
+            settled = {look for review in reviews for look, _, _ in review.findings}
+            if open_looks := (own - settled) | own.intersection(judged):
+                detail = f"nobody reviews their own looks, and the list has one of {officer.name}: {min(open_looks)}"
+                hint = "ask a deputy to sign a review with a verdict on it"
+                raise ProblemError(403, "review.own", detail, field="findings", hint=hint)
+
+    @_for_officers(operations.REVIEWS, Reveals.TRAIL)
+    def reviews(self, asked: PeriodQuestion, officer: Officer) -> ReviewHistory:
+        """Check all reviews, and show the newest. ``is_intact`` is false if one was changed, added or removed."""
+        services, every = self._services, self._reviews.all()
+        self._reviews.note("reviews", Note(officer))
+        why, has_lost = self._reviews.check_seals(
+            lambda each: verify_receipt(each, services.genesis, services.ledger.epochs)
+        )
+        checked = [(each, self._reviews.problems(each, before)) for before, each in pairwise([None, *every]) if each]
+        shown = [self._signed(*each) for at, each in enumerate(reversed(checked)) if at < asked.limit or each[1]]
+        is_intact = not why and not any(problems for _, problems in checked)
+        return ReviewHistory(
+            reviews=shown, total=len(every), is_intact=is_intact, mismatch=why or None, lost_seals=has_lost
+        )
+
+    def _signed(self, signed: LoggedReview, problems: list[str]) -> SignedReview:
+        stored, review = signed.stored, signed.review
+        shown = SignedReview(
+            number=None,
+            time=show_time_ms(review.time_ms if review else stored.line.time_ms),
+            findings=[],
+            digest=signed.digest,
+            sealed_in=stored.seal,
+            problems=problems,
+        )
+        if review is None:
+            return shown
+        shown.number, shown.officer, shown.note = review.number, _show_officer(review.officer), review.note
+        shown.listed, shown.gaps, shown.scope = review.listed, review.gaps, _show_scope(review.scope)
+        shown.scope.listed = show_time_ms(review.listed_ms)
+        shown.findings = [
+            _show_finding(finding, self._inquiry.patient(self._log.id_of(patient)))
+            for _, patient, digest in review.findings
+            if (finding := self._reviews.finding(digest))
+        ]
+        shown.forgotten = sum(not self._log.id_of(patient) for _, patient, _ in review.findings)
+        return shown
+
+    @_for_officers(operations.BREACH, Reveals.TRAIL)
+    def breach(self, asked: BreachQuestion, officer: Officer) -> BreachReport:
+        """Whose data some ``accounts`` have reached in a period, and when the notice is due after ``noticed_ms``."""
+        accounts, scope, now_ms = self._chosen(asked), self._scope(asked), self._services.wall_ms()
+        if asked.noticed_ms > now_ms + 300_000:
+            raise ProblemError(400, "breach.future", "the breach cannot be noticed in the future", field="noticed_ms")
+        self._reviews.note("breach", Note(officer, accounts=tuple(each.key for each in accounts), scope=scope))
+        affected, failed = self._inquiry.affected(accounts, scope, AFFECTED_MAX)
+        if len(affected) > AFFECTED_MAX:
+            detail = f"more than {AFFECTED_MAX} patients are affected"
+            raise ProblemError(413, "breach.too_many", detail, hint="ask for shorter periods, one after the other")
+        kinds = Counter(kind for each in affected for kind in each.kinds)
+        patients = [
+            AffectedPatient(
+                **asdict(each.patient.shown),
+                first=show_time_ms(each.first_ms),
+                last=show_time_ms(each.last_ms),
+                accesses=each.accesses,
+                kinds=sorted(each.kinds),
+                acts=sorted(each.acts),
+                explained=each.is_explained,
+            )
+            for each in affected
+        ]
+        hospital = self._services.staff.of(self._services.custodian.member)
+        return BreachReport(
+            hospital=hospital.hospital or hospital.member,
+            contact=hospital.contact or None,
+            time=show_time_ms(now_ms),
+            noticed=show_time_ms(asked.noticed_ms),
+            deadline=show_time_ms(asked.noticed_ms + NOTICE_MS),
+            is_overdue=now_ms > asked.noticed_ms + NOTICE_MS,
+            accounts=[*map(_account, accounts)],
+            scope=_show_scope(scope),
+            sources=[
+                SourceCoverage(
+                    name=each.name, since=show_time_ms(each.since_ms), delivered=show_time_ms(each.delivered_ms)
+                )
+                for each in self._log.sources()
+                if each.since_ms is not None and each.delivered_ms is not None
+            ],
+            accesses=sum(each.accesses for each in affected),
+            coverage=self._log.coverage(self._zone),
+            failed=failed,
+            kinds=[KindCount(kind=kind, patients=count) for kind, count in kinds.most_common()],
+            patients=patients,
+        )
+
+    @_for_officers(operations.DELIVERIES, Reveals.NETWORK)
+    def deliveries(self, asked: PeriodQuestion, _: Officer) -> LogDeliveries:
+        """The files that were imported into the log in a period, and the days that each source has delivered."""
+        scope = self._scope(asked)
+        found = [each for each in self._log.deliveries() if scope.from_ms <= each.time_ms < (scope.until_ms or END_MS)]
+        shown = [*map(_show_delivery, found[: asked.limit])]
+        return LogDeliveries(deliveries=shown, total=len(found), coverage=self._log.coverage(self._zone))
+
+    @_for_officers(operations.MISTAKE, Reveals.TRAIL, fresh="a mark on the access log")
+    def mistake(self, asked: NewMistake, officer: Officer) -> MarkedLines:
+        """Mark a ``delivery``, or a ``line`` of a ``patient``, as mistaken. Patients see the ``reason``."""
+        line_id = asked.line.strip().lower()
+        if bool(asked.delivery) == bool(line_id) or (line_id and not _is_id(asked.patient)):
+            raise ProblemError(400, "request.invalid", "give either a delivery, or a patient and a line")
+        has, now_ms = cache(officer.has), self._services.wall_ms()
+
+        def is_own(line: Line) -> bool:
+            return has(Account(line.who, line.source, line.name))
+
+        reason = clean(_required(asked.reason, "reason"))
+        mistake = Mistake(clean(officer.id), clean(officer.name), reason, now_ms, day_of(now_ms, self._zone), is_own)
+        if asked.delivery:
+            known = {_show_delivery(each).delivery: each.number for each in self._log.deliveries()}
+            if (number := known.get(asked.delivery.strip().lower())) is None:
+                raise ProblemError(
+                    404, "log.not_found", f"there is no delivery {clean(asked.delivery)}", field="delivery"
+                )
+            self._reviews.note("mistake", Note(officer))
+            return MarkedLines(**self._log.mark_delivery(number, mistake)._asdict())
+        self._note_patients("mistake", officer, [asked.patient])
+        count = self._log.mark_line(self._inquiry.patient(asked.patient).ids, line_id, mistake)
+        if count.own:
+            raise ProblemError(403, "review.own", "nobody marks their own look", field="line", hint="ask a deputy")
+        if not count.marked:
+            detail = f"this patient has no line {clean(asked.line)} of the hospital's systems that is not marked yet"
+            raise ProblemError(404, "log.not_found", detail, field="line")
+        return MarkedLines(**count._asdict())
+
+    @_for_officers(operations.NOTES, Reveals.TRAIL)
+    def notes(self, asked: PeriodQuestion, officer: Officer) -> OfficerNotes:
+        """What the officers have looked at in a period, the newest first."""
+        scope = self._scope(asked)
+        self._reviews.note("notes", Note(officer, scope=scope))
+        notes = self._reviews.notes(scope.from_ms, scope.until_ms or END_MS, asked.limit + 1)
+        shown = [
+            OfficerNote(
+                time=show_time_ms(line.time_ms),
+                officer=_show_officer(note.officer if note else Officer(line.who, line.name, logged_in=False)),
+                act=line.act,
+                accounts=list(note.accounts) if note else [],
+                patients=[
+                    self._inquiry.patient(self._log.id_of(each)).shown for each in (note.patients if note else ())
+                ],
+            )
+            for line, note in notes[: asked.limit]
+        ]
+        return OfficerNotes(notes=shown, more=len(notes) > asked.limit)
+
+    @_for_officers(operations.SIGNATURES, Reveals.TRANSACTIONS)
+    def signatures(self, asked: PeriodQuestion, officer: Officer) -> OfficeSignatures:
+        """Who had the hospital's key sign a call at the desk or as an officer in a period, the newest first."""
+        scope = self._scope(asked)
+        self._reviews.note("signatures", Note(officer, scope=scope))
+        since_s = min(scope.from_ms, self._services.wall_ms()) // 1000 - 1
+        secrets = self._services.custodian.encryption_secrets
+        found = [
+            each
+            for each in reversed(signatures_since(self._services.logins_folder, since_s, secrets))
+            if scope.from_ms // 1000 <= each.time_s and each.time_s * 1000 < (scope.until_ms or END_MS)
+        ]
+        shown = [
+            OfficeSignature(
+                time=show_time_ms(each.time_s * 1000),
+                office=each.office,
+                sub=each.sub,
+                name=each.name,
+                method=each.method,
+                transaction=each.transaction,
+            )
+            for each in found[: asked.limit]
+        ]
+        return OfficeSignatures(signatures=shown, more=len(found) > asked.limit)
+
+    @route(STORE_TABLES.name, reveals=Reveals.NOTHING, body=JSON.of(Tables).up_to(_TABLES_BYTES_MAX))
+    async def tables(self, request: Request) -> StoredTables:
+        """Store rows of ``staff``, ``patients`` and ``encounters``. ``refused`` names numbers of other people."""
+        tables = await read_body(request, Tables)
+        numbers = [each.patient for each in tables.encounters] + [each.number for each in tables.patients]
+        if not all(map(_is_id, numbers)) or any(is_did(each.number) for each in tables.patients):
+            raise ProblemError(400, "request.invalid", "write a patient's number as SYSTEM|VALUE")
+        await in_thread(self._log.keep_tables, tables, self._services.wall_ms())
+        refused = await in_thread(self._names.import_all, [(each.number, each.person) for each in tables.patients])
+        return StoredTables(refused=refused, shortened=await in_thread(self._log.shortened, numbers))
+
+
+def _required(text: str, field: str) -> str:
+    if not clean(text):
+        raise ProblemError(400, "request.invalid", f"{field} is empty", field=field)
+    return clean(text, 512)
+
+
+def _is_id(text: str) -> bool:
+    return "|" in text or is_did(text)
+
+
+def _day(time_ms: int) -> date:
+    return datetime.fromtimestamp(time_ms // 1000, UTC).date()
+
+
+def _show_scope(scope: Scope) -> ListScope:
+    until = None if scope.until_ms is None else show_time_ms(scope.until_ms)
+    return ListScope(
+        from_=show_time_ms(scope.from_ms),
+        until=until,
+        after_seal=scope.after_seal,
+        seal=scope.seal,
+        is_pending=scope.is_pending,
+    )
+
+
+def _show_officer(officer: Officer) -> ActingOfficer:
+    return ActingOfficer(id=officer.id, name=officer.name, logged_in=officer.logged_in)
+
+
+def _account(account: Account) -> StaffAccount:
+    return StaffAccount(id=account.id, source=account.source, name=account.name, role=account.role, key=account.key)
+
+
+def _visit(visit: Visit, patient: Patient) -> PatientVisit:
+    return PatientVisit(
+        account=_account(visit.account),
+        first=show_time_ms(visit.first_ms),
+        last=show_time_ms(visit.last_ms),
+        count=visit.count,
+        failed=visit.failed,
+        acts=sorted(visit.acts),
+        kinds=sorted({kind_of(each) for each in visit.whats if each}),
+        patient=patient.shown,
+    )
+
+
+def _stays(look: Look) -> list[PatientStay]:
+    """Return the patient's stays that are nearest to a look, the oldest first."""
+    time_ms = look.visit.first_ms
+    near = heapq.nsmallest(
+        _STAYS_SHOWN, look.stays, key=lambda s: max(s.start_ms - time_ms, time_ms - (s.end_ms or END_MS))
+    )
+    return [
+        PatientStay(
+            start=show_time_ms(each.start_ms),
+            end=None if each.end_ms is None else show_time_ms(each.end_ms),
+            department=each.department,
+            staff=each.who,
+        )
+        for each in sorted(near, key=lambda each: each.start_ms)
+    ]
+
+
+def _show_delivery(delivery: StoredDelivery) -> LogDelivery:
+    first, last = map(show_time_ms, delivery.period) if delivery.period else (None, None)
+    return LogDelivery(
+        delivery=f"{delivery.number:012x}",
+        source=delivery.source,
+        file=delivery.name,
+        time=show_time_ms(delivery.time_ms),
+        lines=delivery.lines,
+        first=first,
+        last=last,
+        is_mistaken=delivery.is_mistaken,
+    )
+
+
+def _show_complaint(complaint: Complaint) -> ComplaintNote:
+    number, note, by, time_ms, is_answered = msgspec.structs.astuple(complaint)
+    return ComplaintNote(number=number, note=note, by=by, time=show_time_ms(time_ms), is_answered=is_answered)
+
+
+def _show_finding(finding: Finding, patient: Patient) -> ReviewFinding:
+    return ReviewFinding(
+        look=finding.judged.look,
+        verdict=finding.judged.verdict,
+        reason=finding.judged.reason,
+        account=_account(finding.account),
+        first=show_time_ms(finding.first_ms),
+        last=show_time_ms(finding.last_ms),
+        count=finding.count,
+        reasons=list(finding.reasons),
+        patient=patient.shown,
+    )
+
+
+def _finding(look: Look, judged: Judgement) -> Finding:
+    visit, said = look.visit, Judgement(look.id, judged.verdict, clean(judged.reason, 512))
+    return Finding(
+        judged=said,
+        account=visit.account,
+        first_ms=visit.first_ms,
+        last_ms=visit.last_ms,
+        count=visit.count,
+        reasons=look.reasons,
+    )

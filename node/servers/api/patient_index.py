@@ -1,0 +1,548 @@
+"""The routes about the numbers and names by which this hospital knows its patients."""
+
+from collections.abc import Sequence
+from datetime import date
+from functools import partial
+from itertools import islice
+from typing import Annotated, Any
+
+import msgspec
+import trio
+from fastapi import Query, Request
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caretrace.answers.patient_names import (
+    ForgottenName,
+    MatchingPatient,
+    MoveProgress,
+    NumberComparison,
+    NumberHistory,
+    NumberMove,
+    PatientDeath,
+    PatientIdentifiers,
+    PatientMatch,
+    PatientMatches,
+    PatientSearchNote,
+    PatientSearchNotes,
+)
+from caretrace.keys.did import encode_did
+from caretrace.operations import patient_names as operations
+from caretrace.operations.operation import ShortText
+from caretrace.operations.patient_names import NameSearch, NameToForget, NumbersToMove, TypedName
+from node.formats.fhir.patient_matching import Demographics, birth_dates, demographics_of, one_line, traits_of
+from node.hospital.access_log.days import day_of, zone_name, zone_of
+from node.hospital.member.threads import in_thread
+from node.hospital.people import patient_index
+from node.hospital.people.patient_index import (
+    PATIENTS_MAX,
+    Cause,
+    Match,
+    NamedPatient,
+    SearchError,
+    SearchNote,
+    is_clinician,
+    plain_number,
+)
+from node.hospital.people.protections import marks_of_delivery
+from node.hospital.records.filing import require_same_person
+from node.hospital.records.misfiled import MoveWish, NumberMover
+from node.hospital.services import Services
+from node.ledger.contracts.emergency import why_unfit
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
+from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.views.rendering import chain, show_time_ms
+from node.servers.api import authorization
+from node.servers.api.authorization import Inquiry
+from node.servers.api.record import RECORDS_MAX, custody_problems
+from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_of, person, read_body
+from node.servers.api.routes import (
+    DESK,
+    JSON,
+    OFFICER,
+    OPTIONAL,
+    OWN_FILES,
+    Reveals,
+    Scopes,
+    route,
+)
+from node.servers.api.trail import named
+
+# --- Numbers ----------------------------------------------------------------------------------------------------------
+
+Confirmed = Annotated[bool, Query(description="somebody has confirmed whose they are")]
+Keep = Annotated[bool, Query(description="remember them as this patient's")]
+Number = Annotated[str, Query(max_length=512, description="system|value")]
+PatientId = Annotated[str, Query(alias="id", max_length=64, description="the id that this member's FHIR server gives")]
+Numbers = Annotated[tuple[str, ...], Query(max_length=64, description="each as system|value")]
+
+
+class PeopleOfFile(msgspec.Struct, forbid_unknown_fields=True):
+    """The Patient resources of a file. With ``same_person``, somebody has confirmed their names and birth dates."""
+
+    people: tuple[FhirPatient, ...] = ()
+    same_person: bool = False
+    by: ShortText = ""
+
+
+class PatientNumberRoutes:
+    """The routes that compare, store and find patients' numbers."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+
+    @route(
+        operations.COMPARE_NUMBERS.name,
+        reveals=Reveals.IDENTITY,
+        staff=Scopes("cu", "Patient"),
+        programs=Scopes("cu", "Patient"),
+        view=OWN_FILES,
+        body=OPTIONAL.of(PeopleOfFile),
+    )
+    async def numbers(
+        self,
+        request: Request,
+        patient: PatientDid,
+        number: Numbers = (),
+        keep: Keep = False,
+        confirmed: Confirmed = False,
+    ) -> NumberComparison:
+        """Compare the patient's numbers in a file with those that this member knows. ``keep`` stores them.
+
+        The optional body has the file's Patient resources in ``people``. Their names and birth dates are compared too.
+        The answer lists as ``ignored`` the placeholders, and the numbers of systems that identify nobody here.
+        Its ``standing`` is ``known``, ``first`` or ``unfamiliar``.
+        """
+        did, numbers = person(patient, "patient"), self._services.patient_numbers
+        stated = await read_body(request, PeopleOfFile)
+        standing = await numbers.compare(did, number, is_confirmed=confirmed)
+        if standing == "another":
+            detail = "this member knows another patient by a number in the file"
+            raise ProblemError(409, "patient.another", detail, field="number")
+        traits = traits_of(stated.people)
+        if not stated.same_person:
+            await require_same_person(self._services.filing, did, number, traits)
+        if keep:
+            cause = cause_of(
+                self._services, request, stated.by, "confirmed in place of a link that nobody had confirmed"
+            )
+            await numbers.remember(did, number, cause if confirmed else None)
+            await self._learn(did, number, stated.people)
+        ignored = [each for each in number if not numbers.may_identify(each)]
+        return NumberComparison(patient=patient, standing=standing, ignored=ignored or UNSET)
+
+    @route(
+        "POST /v1/patient-numbers/check",
+        reveals=Reveals.NOTHING,
+        staff=Scopes("cu", "Patient"),
+        programs=Scopes("cu", "record"),
+        view=OWN_FILES,
+        body=OPTIONAL.of(PeopleOfFile),
+    )
+    async def check(self, request: Request, patient: PatientDid, number: Numbers = ()) -> MatchingPatient:
+        """Refuse ``people`` with another name or birth date than these numbers had. Else store what is new of them."""
+        did, people = person(patient, "patient"), (await read_body(request, PeopleOfFile)).people
+        await require_same_person(self._services.filing, did, number, traits_of(people))
+        await self._learn(did, number, people)
+        return MatchingPatient(patient=patient)
+
+    async def _learn(self, did: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]]) -> None:
+        await self._services.patient_numbers.learn(did, numbers, traits_of(people))
+        await in_thread(self._services.patient_search.names.learn, did, numbers, demographics_of(people))
+        if marks := marks_of_delivery(people):
+            own = await in_thread(self._services.patient_numbers.numbers_of, did)
+            await self._services.registrar.protections.learn(own, marks)
+
+    @route(
+        "GET /v1/patient-numbers",
+        reveals=Reveals.IDENTITY,
+        staff=Scopes("crus"),
+        programs=Scopes("crus"),
+        view=OWN_FILES,
+    )
+    async def patient(
+        self, number: Number = "", patient_id: PatientId = "", patient: PatientDid = "", beside: Numbers = ()
+    ) -> PatientIdentifiers:
+        """Find a patient by a number, an id of this member's FHIR server, or a DID; with all known numbers.
+
+        ``beside`` are the person's other numbers. If one is of a named system, a number of another finds nobody.
+        """
+        if sum(map(bool, (number, patient_id, patient))) != 1:
+            raise ProblemError(400, "request.invalid", "give a number, an id or a patient", field="number")
+        did = person(patient, "patient") if patient else b""
+        numbers = self._services.patient_numbers
+        if number:
+            self._services.patient_search.names.require_shown()
+        known = await numbers.find_patient(number=number, patient_id=patient_id, did=did)
+        if known is None or (number and number not in numbers.identifying([number, *beside])):
+            detail, hint = "this member knows no such patient", "remember their numbers: POST /v1/patient-numbers"
+            raise ProblemError(404, "patient.unknown", detail, hint=hint)
+        return PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.numbers))
+
+
+def known_patient(services: Services, text: str) -> bytes:
+    """Return the DID in a text, and refuse it unless it is a patient's."""
+    did = person(text, "patient")
+    if not isinstance(PEOPLE.get(services.ledger.state, did), Patient):
+        raise ProblemError(422, "identity.not_patient", f"{text} is not a patient", field="patient")
+    return did
+
+
+def cause_of(services: Services, request: Request, by: str, reason: str) -> Cause:
+    """Say who changes a link, and why. A token proves who it is; on the operator's socket, the sender states it."""
+    if login := request.scope.get("login"):
+        by = " at ".join(filter(None, (getattr(login, "subject", ""), login.client)))
+    else:
+        request.scope.setdefault("who", {"user": by})
+    return Cause(services.wall_ms(), by, reason)
+
+
+# --- Wrong links of numbers -------------------------------------------------------------------------------------------
+
+_MOVES = "/v1/patient-numbers/moves"
+
+
+class NumberMoves:
+    """The routes that move a number to another patient, and show the trace of that."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._numbers = services.patient_numbers
+        self._mover = NumberMover(services.filing)
+        self._moving = trio.Lock()
+
+    @route(operations.NUMBER_HISTORY.name, reveals=Reveals.IDENTITY)
+    async def trace(self, number: Number) -> NumberHistory:
+        """Whose number this is, and how it was moved between patients."""
+        number = await in_thread(self._whole_number, number)
+        owner, moves = await self._mover.owner(number), await in_thread(self._numbers.moves, number)
+        shown = [
+            NumberMove(
+                from_=encode_did(each.source),
+                to=encode_did(each.target),
+                time=show_time_ms(each.cause.time_ms),
+                by=each.cause.by,
+                reason=each.cause.reason,
+            )
+            for each in moves
+        ]
+        return NumberHistory(number=number, patient=encode_did(owner), moves=shown)
+
+    @route(
+        operations.MOVE_NUMBERS.name,
+        reveals=Reveals.IDENTITY,
+        programs=Scopes("u", "Patient"),
+        view=OWN_FILES,
+        body=JSON.of(NumbersToMove),
+    )
+    async def move(self, request: Request) -> MoveProgress:
+        """Give numbers to the right patient, with the records that came by them. Repeat it while any are ``left``."""
+        wish = await read_body(request, NumbersToMove)
+        target = known_patient(self._services, wish.patient)
+        async with self._moving:
+            with custody_problems():
+                cause = cause_of(self._services, request, wish.by, wish.reason)
+                numbers = await in_thread(lambda: tuple(map(self._whole_number, wish.numbers)))
+                asked = MoveWish(
+                    numbers=numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
+                )
+                await self._services.registrar.keep_objections(() if wish.dry_run else numbers)
+                try:
+                    return await self._mover.move(asked, target, cause)
+                finally:
+                    self._services.patient_search.on_move(target)
+
+    def _whole_number(self, typed: str) -> str:
+        """Add the system to a number, as the desk does. An unknown number stays as it was typed.
+
+        Raises:
+            ProblemError: it fits several numbers.
+        """
+        if "|" in typed or self._numbers.owner(typed):
+            return typed
+        names, value = self._services.patient_search.names, one_line(typed)
+        known = {each for patient in names.by_typed_number(value) for each in patient.numbers}
+        # The id of a Patient resource has no system, and often repeats the hospital's number.
+        fitting = [each for each in known if not each.startswith("|") and plain_number(each) == plain_number(value)]
+        if len(fitting) > 1:
+            detail, hint = f"{value} fits {len(fitting)} numbers", "write the number as SYSTEM|VALUE"
+            raise ProblemError(400, "request.invalid", detail, field="number", hint=hint)
+        whole = names.whole_number(value)
+        return whole if self._numbers.owner(whole) else typed
+
+
+# --- Names ------------------------------------------------------------------------------------------------------------
+# Names travel in bodies, because addresses may be logged.
+
+_NAMES = "/v1/patient-names"
+NOTES_MAX = 10_000
+_DAYS_SHOWN = 30
+
+
+class PatientsToName(msgspec.Struct, forbid_unknown_fields=True):
+    """The DIDs of the patients whose names somebody wants. ``details`` adds sex, hospital number and death."""
+
+    patients: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
+    details: bool = False
+
+
+def _days_later(day: date, days: int) -> date:
+    return date.fromordinal(min(max(1, day.toordinal() + days), date.max.toordinal()))
+
+
+class PatientNameRoutes:
+    """The routes that store, find and forget patients' names."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._search = services.patient_search
+        self._forgetting = services.forgetting
+        self._numbers = services.patient_numbers
+        self._stating = trio.Lock()
+
+    @route(operations.NAME_PATIENT.name, reveals=Reveals.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
+    async def state(self, request: Request) -> PatientMatch:
+        """Store a name, a birth date and an address under the hospital's number. ``patient`` links it to a DID."""
+        stated, names = await read_body(request, TypedName), self._search.names
+        did = known_patient(self._services, stated.patient) if stated.patient else None
+        if not one_line(stated.number).rpartition("|")[2]:
+            raise ProblemError(400, "request.invalid", "give the hospital's number of the patient", field="number")
+        async with self._stating:
+            number = await in_thread(names.whole_number, one_line(stated.number))
+            known = await in_thread(names.by_number, number)
+            self._require_free(known.did if known else None, did)
+            did = did or (known.did if known else None)
+            own = await in_thread(names.by_did, did) if did else None
+            if found := tuple({each.number: None for each in (known, own) if each and each.person.name}):
+                await self._note_found(request, stated, found)
+            typed = self._typed(stated, [each.person for each in (known, own) if each and each.person.name])
+            if not (known and known.did) and (lost := await self._services.registrar.recover(number, typed)):
+                self._require_free(lost, did)
+                did = lost
+            traits = traits_of([typed.resource()])
+            if did and not stated.same_person:
+                _require_same(await self._numbers.differences(did, [number], traits))
+            mistyped = await in_thread(self._mistyped, stated.replaces, number, did) if stated.replaces else []
+            if did:
+                await self._numbers.link(did, [number], cause_of(self._services, request, stated.by, "typed"))
+                await self._numbers.learn(did, [number], traits)
+            await in_thread(partial(names.state, number, typed, is_new_link=known is None))
+            for each in mistyped:
+                await in_thread(self._numbers.unlink, each)
+            await in_thread(names.forget, mistyped)
+        member = self._services.custodian.member
+        return _show_match(
+            Match(
+                did=did,
+                member=member,
+                name=typed.name,
+                birth_date=typed.birth_date,
+                is_exact=True,
+                number=number,
+                address=typed.address,
+            )
+        )
+
+    def _require_free(self, owner: bytes | None, did: bytes | None) -> None:
+        """Refuse to link a number to a DID if it has another owner."""
+        if not owner or did in (None, owner):
+            return
+        if is_unclaimed(self._services.ledger.state, owner):
+            detail, hint = "this number has a file without a key", "let the patient claim it: caretrace patient claim"
+            raise ProblemError(409, "patient.unclaimed", detail, field="number", hint=hint)
+        hint = "check the number; if the earlier link is wrong, use caretrace patient move-number"
+        detail = "this hospital knows another patient by this number"
+        raise ProblemError(409, "patient.another", detail, field="number", hint=hint)
+
+    async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
+        """Note a request like a search, because its answer has what the hospital knew of these numbers."""
+        cause = cause_of(self._services, request, stated.by or "operator", "")
+        member, number = self._services.custodian.member, one_line(stated.number)
+        note = SearchNote(time_ms=cause.time_ms, who=cause.by, member=member, number=number, found=found)
+        await in_thread(self._search.notes.add, note)
+
+    def _typed(self, stated: TypedName, known: list[Demographics]) -> Demographics:
+        """Return what was typed, with the known parts that were left out."""
+        days = birth_dates(stated.birth_date, self._search.today)
+        if stated.birth_date.strip() and len(days) != 1:
+            detail = f"this can mean {' or '.join(days)}" if days else "this is not a possible birth date"
+            raise ProblemError(400, "search.birth_date", detail, field="birth_date", hint="write it like 1951-02-09")
+        new = Demographics(one_line(stated.given), one_line(stated.family), "".join(days), one_line(stated.address))
+        for each in () if stated.same_person else known:
+            _require_same(traits_of([each.resource()]).differences(traits_of([new.resource()])))
+        before = known[0] if known else Demographics()
+        typed = msgspec.structs.replace(before.updated(new), **{k: v for k, v in msgspec.to_builtins(new).items() if v})
+        if not typed.name or not typed.birth_date:
+            field = "birth_date" if typed.name else "family"
+            raise ProblemError(400, "search.incomplete", "give the name and the birth date", field=field)
+        return typed
+
+    def _mistyped(self, typed: str, right: str, did: bytes | None) -> list[str]:
+        """Return the number that a right one replaces. Nothing is left to do if it is unknown."""
+        names = self._search.names
+        number = names.whole_number(one_line(typed))
+        known = names.by_number(number)
+        if known is None or number == right:
+            return []
+        if known.did not in (None, did):
+            raise ProblemError(409, "patient.another", f"{typed} is another patient's number", field="replaces")
+        if known.did and (not names.is_typed(number) or self._has_records(known.did, number)):
+            hint = "if it is another patient's number, use caretrace patient move-number"
+            raise ProblemError(409, "patient.number_in_use", f"files came with {typed}", field="replaces", hint=hint)
+        return [number]
+
+    def _has_records(self, did: bytes, number: str) -> bool:
+        state = self._services.ledger.state
+        found = PEOPLE.get(state, did)
+        newest = found.newest_record if isinstance(found, Patient) else None
+        records = [record for record, _ in chain(newest, partial(RECORDS.get, state), RECORDS_MAX)]
+        return any(self._numbers.digests([number]) & each for each in self._numbers.deliveries(records).values())
+
+    @route(
+        operations.FIND_PATIENTS.name,
+        reveals=Reveals.IDENTITY,
+        people=authorization.practitioners,
+        with_login="any app",
+        offices=[DESK, OFFICER],
+        body=JSON.of(NameSearch),
+    )
+    async def find(self, request: Request) -> PatientMatches:
+        """Find patients by the hospital's number, or by name and birth date. Each search is noted.
+
+        In an emergency, a clinician asks all hospitals with ``everywhere``. ``unanswered`` names the silent ones.
+        It finds at most 10.
+        """
+        search, asked = await read_body(request, NameSearch), request.scope.get("asked")
+        who = self._clinician(asked) if asked else cause_of(self._services, request, search.by or "operator", "").by
+        if search.everywhere:
+            state, now_s = self._services.ledger.state, self._services.wall_ms() // 1000
+            if code := why_unfit(asked.caller.person, now_s, state) if asked else "identity.not_practitioner":
+                detail = "only somebody who may open an emergency can ask other hospitals"
+                raise ProblemError(403, code, detail, field="everywhere", hint=hint_of(code))
+        query = patient_index.Query(*map(one_line, (search.number, search.name, search.birth_date)))
+        try:
+            found, silent = await self._search.find(query, who, everywhere=search.everywhere)
+        except SearchError as error:
+            raise ProblemError(400, error.code, str(error), field=error.field) from None
+        return PatientMatches(patients=[_show_match(each) for each in found], unanswered=silent)
+
+    @route(
+        "POST /v1/patient-names/show",
+        reveals=Reveals.IDENTITY,
+        people=authorization.anyone_for_their_part,
+        with_login="any app",
+        offices=[OFFICER],
+        body=JSON.of(PatientsToName),
+    )
+    async def show(self, request: Request) -> PatientMatches:
+        """The names and birth dates of ``patients``, as far as they are known and the caller may learn them."""
+        wanted = await read_body(request, PatientsToName)
+        dids = [person(each, "patients") for each in wanted.patients]
+        asked: Inquiry | None = request.scope.get("asked")
+        own = [each for each in dids if asked is None or asked.is_close(each)]
+        found, silent = await self._search.names_of(own, None)
+        deaths = []
+        if asked and self._is_own_clinician(asked):
+            others, silent = await self._search.names_of([each for each in dids if each not in own], asked.caller.did)
+            found += await self._search.with_details(others, asked.caller.did) if wanted.details else others
+            deaths = await self._search.deaths(dids, asked.caller.did) if wanted.details else []
+        shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
+        died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
+        return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET)
+
+    def _is_own_clinician(self, asked: Inquiry) -> bool:
+        who = asked.caller.person
+        return isinstance(who, Practitioner) and is_clinician(who) and asked.is_own_staff
+
+    def _clinician(self, asked: Inquiry) -> bytes:
+        if not self._is_own_clinician(asked):
+            raise ProblemError(403, "search.not_clinician", "only this hospital's clinicians can search for patients")
+        return asked.caller.did
+
+    @route(operations.FORGET_NAME.name, reveals=Reveals.IDENTITY, body=JSON.of(NameToForget))
+    async def forget(self, request: Request) -> ForgottenName:
+        """Remove name, birth date, address and e-mail address of a ``patient``, or of the person with a ``number``."""
+        wish, names = await read_body(request, NameToForget), self._search.names
+        if bool(wish.number) == bool(wish.patient):
+            raise ProblemError(400, "request.invalid", "give a number or a patient", field="number")
+        found: NamedPatient | None = await in_thread(
+            lambda: (
+                names.by_number(names.whole_number(one_line(wish.number)))
+                if wish.number
+                else names.by_did(person(wish.patient, "patient"))
+            )
+        )
+        did = person(wish.patient, "patient") if wish.patient else found and found.did
+        numbers = found.numbers if found else ()
+        done = await self._forgetting.forget("names", did or b"", numbers) if did or found else None
+        if done is None or not (found or done.found):
+            raise ProblemError(404, "patient.unknown", "this hospital knows no such patient")
+        return ForgottenName(
+            patient=encode_did(did) if did else None,
+            numbers=list(numbers),
+            mail=bool(done.found),
+            kept_by=done.kept_by,
+            searches_done=done.are_notes_done,
+        )
+
+    @route(operations.SEARCHES.name, reveals=Reveals.TRAIL, offices=[OFFICER])
+    async def searches(
+        self,
+        first: Annotated[date | None, Query(alias="from", description="a day of the hospital; 30 days ago")] = None,
+        last: Annotated[date | None, Query(alias="to", description="a day of the hospital; today")] = None,
+        number: Annotated[str, Query(max_length=512, description="only those that showed this patient")] = "",
+        limit: Annotated[int, Query(ge=1, le=NOTES_MAX, description="how many at most")] = NOTES_MAX,
+    ) -> PatientSearchNotes:
+        """Who has searched for which patients, the newest first. ``damaged`` counts notes that cannot be read."""
+
+        def read() -> list[SearchNote | None]:
+            zone = zone_of(zone_name(self._services.log_sources))
+            until = last or day_of(self._services.wall_ms(), zone)
+            since = first or _days_later(until, -_DAYS_SHOWN)
+            # The files have days of UTC.
+            near = self._search.notes.read(_days_later(since, -1), _days_later(until, 1))
+            notes = (each for each in near if not each or since <= day_of(each.time_ms, zone) <= (last or date.max))
+            patients = self._search.names.by_typed_number(number) if number else []
+            numbers = {number, *(each for patient in patients for each in patient.numbers)}
+            return list(islice((n for n in notes if not number or not n or numbers & {*n.found}), limit + 1))
+
+        notes = await in_thread(read, reads_only=True)
+        shown = [self._note(each) for each in notes[:limit] if each]
+        return PatientSearchNotes(searches=shown, damaged=notes[:limit].count(None), more=len(notes) > limit)
+
+    def _note(self, note: SearchNote) -> PatientSearchNote:
+        line = PatientSearchNote(
+            time=show_time_ms(note.time_ms),
+            actor=note.who,
+            member=note.member,
+            number=note.number,
+            name=note.name,
+            birth_date=note.birth_date,
+            patient=note.patient,
+            everywhere=note.everywhere,
+            found=list(note.found),
+            forgotten=note.forgotten,
+        )
+        return named(self._services, line, note.who, note.member) if note.who.startswith("did:key:") else line
+
+
+def _require_same(differences: list[str]) -> None:
+    if differences:
+        detail = f"this hospital knows the patient or the number with another {' and '.join(differences)}"
+        hint = "check who the patient is; if it is the same person, confirm it"
+        raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
+
+
+def _show_match(match: Match) -> PatientMatch:
+    return PatientMatch(
+        patient=encode_did(match.did) if match.did else None,
+        member=match.member,
+        name=match.name or None,
+        birth_date=match.birth_date or None,
+        number=match.number or None,
+        address=match.address or None,
+        exact=match.is_exact,
+    )

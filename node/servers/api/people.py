@@ -1,0 +1,501 @@
+"""The routes about patients and practitioners as people: who they are, who acts for them, and their keys.
+
+``People`` shows a person, and the patients of a practitioner or a delegate. ``Guardians`` attests a guardian.
+``WithoutKey`` and ``KeyBoxLists`` help patients to get their key back. ``StaffLists`` gives practitioners their names.
+The names and numbers of patients are in ``patient_names``.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Annotated
+
+import msgspec
+import trio
+from fastapi import Path, Query, Request
+from starlette.responses import Response
+
+from caretrace.answers import people as answers
+from caretrace.answers.ledger import MemberSignature
+from caretrace.keys.did import encode_did
+from caretrace.operations import people as operations
+from caretrace.operations.operation import OneLine
+from caretrace.operations.people import StaffChange
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.people import AppointGuardian, FinishRecovery
+from caretrace.protocol.transaction import BODY, decode_transaction, encode_envelope, sign_body
+from node.hospital.member.threads import in_thread
+from node.hospital.people import patient_index
+from node.hospital.people.devices import device_of
+from node.hospital.people.key_backups import BoxUse, KeptBoxes, KeyBoxError
+from node.hospital.people.patient_index import OpenedLink
+from node.hospital.people.staff import StaffError, StaffList, find_by_name, has_words
+from node.hospital.people.unclaimed import NOT_CHECKED
+from node.hospital.services import Services
+from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, Person, Practitioner, acts_for, present_name
+from node.ledger.contracts.signers import is_unclaimed, load_speaker, validity
+from node.ledger.execution.includable import window_refusal
+from node.ledger.views.people import (
+    list_practitioners,
+    list_recent,
+    page_of_patients,
+    show_moved,
+    show_named,
+    show_new_key,
+    show_person,
+    show_represented,
+)
+from node.ledger.views.rendering import LIST_LENGTH_MAX, show_id, show_time_ms
+from node.servers.api import authorization
+from node.servers.api.authorization import StaffNames, is_close, viewer_of
+from node.servers.api.responses import (
+    OCTETS,
+    Before,
+    Content,
+    Limit,
+    PathDid,
+    PatientDid,
+    ProblemError,
+    decode_json,
+    hint_of,
+    next_after,
+    not_found,
+    person,
+    words_of,
+)
+from node.servers.api.routes import (
+    BINARY,
+    DESK,
+    JSON,
+    OFFICER,
+    PACKED,
+    Reveals,
+    Scopes,
+    filtered,
+    route,
+)
+from node.servers.api.security_log import CHANGING_CALLS
+
+# --- Who people are, and whose patients -------------------------------------------------------------------------------
+
+After = Annotated[str, Query(max_length=64, description="the value next of the previous page")]
+
+
+class PhysicianSearch(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+    """Whole words of a physician's name, in any order and letter case. Titles and accents do not count."""
+
+    name: OneLine
+
+
+class People:
+    """The routes that show people, their patients, and a patient's other DIDs. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+        self._named = services.named
+        self._names = StaffNames(services)
+
+    @property
+    def _time_s(self) -> int:
+        return self._ledger.head.header.time_ms // 1000
+
+    @route(
+        operations.PERSON.name,
+        reveals=Reveals.REGISTRATION,
+        people=authorization.acquaintances,
+        programs=Scopes("cu"),
+        offices=[DESK, OFFICER],
+        view=filtered("did"),
+    )
+    async def person(
+        self, request: Request, did: PathDid, keys: bool = False, choosing: bool = False
+    ) -> answers.Person:
+        """The person with this DID, and the name that their hospital gives a practitioner.
+
+        With ``keys``, only the data that is needed to seal something to them and their hospitals.
+
+        People without a relation to a patient never get more about them. They get the ``name`` of a stranger only with
+        ``choosing``, to choose a practitioner for a consent. Otherwise the answer has ``name_withheld``.
+        """
+        shown = show_person(self._ledger.state, person(did, "did"), self._time_s)
+        if shown is None:
+            raise not_found("person", "identity.unknown")
+        own = person(shown.did, "did")
+        if shown.kind == "practitioner":
+            await self._add_name(shown, request, own, choosing)
+        elif viewer := viewer_of(request):
+            shown.custodians = [name for name in shown.custodians or () if name == viewer.member]
+            shown.delegates, shown.recovery, shown.successions, shown.moved_practitioners = [], None, [], []
+        elif not keys:
+            shown.moved_practitioners = await self._moved(request, own)
+        is_strange = shown.kind == "patient" and not is_close(request, own)
+        return _only_keys(shown) if keys or is_strange else shown
+
+    async def _moved(self, request: Request, patient: bytes) -> list[answers.MovedPractitioner]:
+        """List the practitioners who wait for a patient's answer, but only for a caller who may give it."""
+        if (asked := request.scope.get("asked")) and not asked.is_patients(patient, "consent"):
+            return []
+        return await in_thread(show_moved, self._ledger.state, patient, self._time_s, reads_only=True)
+
+    async def _add_name(self, shown: answers.Person, request: Request, did: bytes, is_choosing: bool) -> None:
+        shown.name, asked = self._services.staff.name_of(did, shown.member), request.scope.get("asked")
+        if shown.name is None:
+            return
+        if asked is None:
+            is_told = viewer_of(request) is None
+        else:
+            is_told = await self._names.may_learn(asked, did, shown.member, is_choosing=is_choosing)
+        if not is_told:
+            shown.name, shown.name_withheld = None, True
+
+    @route(operations.PRACTITIONERS.name, reveals=Reveals.STAFF, people=authorization.anyone)
+    async def practitioners(
+        self, member: Annotated[str, Query(max_length=32)] = "", before: Before = "", limit: Limit = LIST_LENGTH_MAX
+    ) -> answers.PractitionerPage:
+        """A member's practitioners, the newest first, a page at a time; by default those of this node's member."""
+        state, name = self._ledger.state, member or self._services.custodian.member
+        last = person(before, "before") if before else None
+        entry = None if last is None else PEOPLE.get(state, last)
+        if last is not None and not (isinstance(entry, Practitioner) and acts_for(name, entry.member, state)):
+            raise not_found("practitioner", "identity.unknown")
+        listed = list_practitioners(state, name, self._time_s, limit + 1, last)
+        return answers.PractitionerPage(
+            practitioners=listed[:limit], next=next_after(listed, limit, lambda each: each.did)
+        )
+
+    @route(
+        "POST /v1/practitioners/find",
+        reveals=Reveals.STAFF,
+        people=authorization.anyone_for_their_part,
+        body=JSON.of(PhysicianSearch),
+    )
+    async def find(self, request: Request) -> answers.Physicians:
+        """Find the enrolled physicians of all members whose name has each word of ``name``.
+
+        A caller gets only the names that ``GET /v1/people/{did}?choosing=true`` would tell, within the same limit.
+        """
+        typed, asked = decode_json(await request.body(), PhysicianSearch).name, request.scope.get("asked")
+        state, staff = self._ledger.state, self._services.staff
+        lists = [staff.of(member) for member in MEMBER_NAMES.get(state)]
+        found = list[answers.Physician]()
+        for did in await in_thread(find_by_name, lists, typed, reads_only=True):
+            who = PEOPLE.get(state, did)
+            if not isinstance(who, Practitioner) or who.role != "physician" or validity(who, self._time_s, state):
+                continue
+            # Attack: a hospital's list gives a name to somebody of another hospital.
+            name = staff.name_of(did, who.member)
+            if not name or not has_words(name, typed):
+                continue
+            if asked is None or await self._names.may_learn(asked, did, who.member, is_choosing=True):
+                found.append(answers.Physician(did=encode_did(did), name=name, member=present_name(who.member, state)))
+        is_limit_reached = asked is not None and self._names.is_limit_reached(asked)
+        return answers.Physicians(physicians=found, limit_reached=is_limit_reached)
+
+    @route(operations.PATIENTS.name, reveals=Reveals.CONSENTS, people=authorization.person_in_path)
+    async def patients(self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX) -> answers.PatientPage:
+        """The patients whose consents name a practitioner, a page at a time.
+
+        The first page also lists in ``recent`` up to 20 patients whose records the practitioner requested in the last
+        30 days.
+        """
+        raw, who = self._found(did)
+        if not isinstance(who, Practitioner):
+            raise not_found("practitioner", "identity.unknown")
+        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        named = await self._named.patients_of(raw)
+        show = partial(show_named, state, raw, who, time_ms=time_ms)
+        last = person(after, "after") if after else b""
+        listed, following = await trio.to_thread.run_sync(lambda: page_of_patients(named, last, limit, show))
+        page = answers.PatientPage(patients=listed, next=following)
+        if not after:
+            page.recent = await trio.to_thread.run_sync(list_recent, self._ledger, raw, who)
+        return page
+
+    @route(operations.REPRESENTED.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    async def represented(
+        self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX
+    ) -> answers.RepresentedPage:
+        """The patients for whom somebody may act now, a page at a time."""
+        raw, _ = self._found(did)
+        state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
+        named = await self._named.patients_of(raw)
+        last = person(after, "after") if after else b""
+
+        def show(patient: bytes) -> answers.RepresentedPatient | None:
+            return show_represented(state, patient, raw, time_ms)
+
+        listed, following = await trio.to_thread.run_sync(lambda: page_of_patients(named, last, limit, show))
+        return answers.RepresentedPage(patients=listed, next=following)
+
+    def _found(self, did: str) -> tuple[bytes, Person]:
+        speaker = load_speaker(self._ledger.state, person(did, "did"))
+        if speaker is None:
+            raise not_found("person", "identity.unknown")
+        return speaker
+
+    @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=authorization.patient_or_readers)
+    async def links(self, patient: PatientDid) -> answers.PatientLinks:
+        """A patient's links as they are sealed; ``other`` is the other DID, if the patient has told this member."""
+        found = [
+            answers.PatientLink(
+                link=show_id("link", each.entry.link),
+                time=show_time_ms(each.entry.time_ms),
+                other=show_id("patient", each.other),
+                sealed=[sealed.hex() for sealed in each.entry.sealed],
+            )
+            for each in links_of(self._services, person(patient, "patient"))
+        ]
+        return answers.PatientLinks(patient=patient, links=found)
+
+
+def _only_keys(shown: answers.Person) -> answers.Person:
+    """Return what is needed to seal something to a person and their hospitals."""
+    return answers.Person(
+        did=shown.did,
+        kind=shown.kind,
+        member=shown.member,
+        present_member=shown.present_member,
+        signing_key=shown.signing_key,
+        sealing_key=shown.sealing_key,
+        custodians=shown.custodians,
+    )
+
+
+def links_of(services: Services, patient: bytes) -> Iterator[OpenedLink]:
+    """Yield a patient's links, with the data that this member may know."""
+    return patient_index.links_of(services.custodian, services.ledger.state, patient)
+
+
+# --- Guardians --------------------------------------------------------------------------------------------------------
+
+_decode_appointment = msgspec.msgpack.Decoder(bytes).decode
+
+
+class Guardians:
+    """The route by which a member attests a guardian, or the claim of a file, as the first of two."""
+
+    def __init__(self, services: Services) -> None:
+        """Sign with this member's service key."""
+        self._services = services
+        self._custodian = services.custodian
+        self._wall_ms = services.wall_ms
+
+    @route(operations.ATTEST.name, reveals=Reveals.NOTHING, body=PACKED)
+    async def attest(self, request: Request) -> MemberSignature:
+        """Sign the appointment of a guardian, or the claim of an unclaimed file, as the first of two members.
+
+        The body is the call's body as one MessagePack value; another member pays for the call and signs last.
+        """
+        try:
+            body = _decode_appointment(await request.body())
+            signature = sign_body(body, self._custodian.service_seed)
+            # A claim is signed by the patient's key first.
+            place = int(BODY.decode(body).method == "identity.finish_recovery")
+            call = decode_transaction(encode_envelope(body, [bytes(64)] * (place + 2)))
+        except (msgspec.DecodeError, DecodeError) as error:
+            raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+        expired = window_refusal(call.body.not_after_s, self._wall_ms() // 1000)
+        said, state = call.arguments, self._services.ledger.state
+        is_claim = isinstance(said, FinishRecovery) and is_unclaimed(state, said.patient)
+        for is_wrong, code, field, detail in (
+            (
+                not (is_claim or isinstance(said, AppointGuardian)),
+                "sponsor.method",
+                "method",
+                "neither a guardian's appointment nor the claim of an unclaimed file",
+            ),
+            (
+                call.body.chain_id != self._custodian.chain_id,
+                "tx.other_network",
+                "chain_id",
+                "it is for another network",
+            ),
+            (
+                call.body.signers[place] != self._custodian.service_key,
+                "guardian.members",
+                "signers",
+                f"the service key of {self._custodian.member} is not the first of two members' keys",
+            ),
+            (bool(expired), expired, "not_after_s", "it must be valid now, and for at most 24 hours"),
+        ):
+            if is_wrong:
+                raise ProblemError(400, code, detail, field=field, hint=hint_of(code))
+        if await self._services.registrar.lacks_check(call):
+            raise ProblemError(403, NOT_CHECKED, words_of(NOT_CHECKED), hint=hint_of(NOT_CHECKED))
+        request.scope["change"] = CHANGING_CALLS[call.method.name]
+        return MemberSignature(signature=signature.hex())
+
+
+# --- Keys -------------------------------------------------------------------------------------------------------------
+# Hospitals keep sealed keys for patients (``node.hospital.people.key_backups``), and helpers can confirm a new key.
+
+RECOVERY = "/v1/recovery"
+FIND_KEY_BOX = "/v1/key-box"
+PLACE_BYTES = 32
+_KEY_BOX_STATUSES = {
+    "key_box.invalid": 400,
+    "key_box.unknown": 404,
+    "identity.not_patient": 404,
+    "key_box.removed": 410,
+}
+
+PatientInPath = Annotated[str, Path(max_length=64, description="the patient's DID")]
+SealedKey = Annotated[Response, Content(OCTETS, "The sealed key.")]
+NewKey = Annotated[str, Query(max_length=64, description="the new key, written as a DID")]
+
+
+class WithoutKey:
+    """The routes for patients who have no key that could sign a request: it is lost, or their phone is new.
+
+    Only those who know a new key see its progress. Anybody who knows the patient's DID learns whether they have chosen
+    helpers, and whether the file is unclaimed. An unknown DID looks like a claimed one without helpers.
+    The place of a sealed key is as hard to guess as a key.
+    """
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._ledger = services.ledger
+        self._boxes = services.key_boxes
+
+    @route("GET /v1/recovery", reveals=Reveals.REGISTRATION, anybody=True)
+    async def recovery(self, patient: PatientDid, new_key: NewKey) -> answers.RecoveryProgress:
+        """How many people have confirmed a patient's new key, and from when to when it can replace the lost one.
+
+        ``unclaimed``: the patient has never had a key, and needs only the desk.
+        """
+        about = person(patient, "patient"), person(new_key, "new_key")
+        shown = show_new_key(self._ledger.state, *about, self._ledger.head.header.time_ms)
+        shown.unclaimed = is_unclaimed(self._ledger.state, about[0])
+        return shown
+
+    @route("POST /v1/key-box", reveals=Reveals.REGISTRATION, anybody=True, body=BINARY)
+    async def key_box(self, request: Request) -> SealedKey:
+        """The sealed key at a place. The place is the body, so that it appears in no log."""
+        place = await request.body()
+        if len(place) != PLACE_BYTES:
+            raise ProblemError(400, "request.invalid", f"the body must be a place of {PLACE_BYTES} bytes")
+        with _key_box_problems():
+            sealed = await self._boxes.find(place, _device(request))
+        return Response(sealed, media_type=OCTETS, headers={"cache-control": "no-store"})
+
+
+class KeyBoxLists:
+    """The routes with which patients see and change what opens their key."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's boxes."""
+        self._boxes = services.key_boxes
+
+    @route("GET /v1/people/{did}/key-boxes", reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
+    async def key_boxes(self, did: PatientInPath) -> answers.KeyBackups:
+        """A patient's boxes, and whether the other hospital has the same."""
+        with _key_box_problems():
+            return _show_boxes(await self._boxes.show(person(did, "did")))
+
+    @route(
+        "POST /v1/people/{did}/key-boxes",
+        reveals=Reveals.REGISTRATION,
+        people=authorization.person_in_path,
+        body=PACKED,
+    )
+    async def change_key_boxes(self, did: PatientInPath, request: Request) -> answers.KeyBackups:
+        """Replace a patient's boxes by a list that they have signed."""
+        with _key_box_problems():
+            return _show_boxes(await self._boxes.change(person(did, "did"), await request.body(), _device(request)))
+
+
+def _device(request: Request) -> str:
+    return device_of(request.headers.get("user-agent", ""))
+
+
+@contextmanager
+def _key_box_problems() -> Iterator[None]:
+    try:
+        yield
+    except KeyBoxError as error:
+        raise ProblemError(_KEY_BOX_STATUSES.get(error.code, 409), error.code, str(error)) from None
+
+
+def _show_boxes(kept: KeptBoxes) -> answers.KeyBackups:
+    boxes = [
+        answers.KeyBackup(
+            place=box.place.hex(),
+            key=box.key.hex(),
+            kind=box.kind,
+            made_s=box.made_s,
+            site=box.site,
+            credential=box.credential.hex(),
+            sealed=box.sealed.hex(),
+            **kept.uses.get(box.place, BoxUse())._asdict(),
+        )
+        for box in kept.boxes
+    ]
+    other = (
+        answers.OtherBackupCopy(member=kept.partner, address=kept.address, confirmed=kept.is_copied)
+        if kept.partner
+        else None
+    )
+    return answers.KeyBackups(
+        time_ms=kept.time_ms,
+        kept_here=kept.is_kept_here,
+        keeper=kept.keeper,
+        next_keeper=kept.next_keeper,
+        other_copy=other,
+        boxes=boxes,
+    )
+
+
+# --- Staff lists ------------------------------------------------------------------------------------------------------
+
+
+class StaffLists:
+    """The routes about staff lists: the names that each member gives its own people in trails."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._staff = services.staff
+        self._ledger = services.ledger
+        self._member = services.custodian.member
+
+    @route(operations.STAFF.name, reveals=Reveals.STAFF, view=filtered("member", is_own_by_default=True))
+    async def staff(
+        self, request: Request, member: Annotated[str, Query(max_length=32, description="whose list")] = ""
+    ) -> answers.StaffNames:
+        """A member's staff list, as this node knows it. Without ``member``, the list of the node's own member.
+
+        A viewer gets no ``names`` from the lists of other members.
+        """
+        if member and MEMBERS.get(self._ledger.state, member) is None:
+            raise not_found("member", "member.unknown")
+        shown = _show_staff(self._ledger.state, self._staff.of(member or self._member))
+        if viewer_of(request) is not None:
+            shown.names = {}
+        return shown
+
+    @route(
+        operations.CHANGE_STAFF.name,
+        reveals=Reveals.STAFF,
+        view=filtered("member", is_own_by_default=True),
+        body=JSON.of(StaffChange),
+    )
+    async def change(self, request: Request) -> answers.StaffNames:
+        """Change this member's staff list: ``hospital``, ``contact``, ``names`` by DID; an empty name removes one."""
+        wish = decode_json(await request.body(), StaffChange)
+        names = {person(did, "names"): name.strip() for did, name in wish.names.items()}
+        try:
+            return _show_staff(self._ledger.state, await self._staff.change(wish.hospital, wish.contact, names))
+        except StaffError as error:
+            raise ProblemError(403, error.code, str(error), field="names", hint=hint_of(error.code)) from None
+
+
+def _show_staff(state: StateReader, staff: StaffList) -> answers.StaffNames:
+    return answers.StaffNames(
+        member=staff.member,
+        hospital=staff.hospital,
+        contact=staff.contact,
+        time=show_time_ms(staff.time_ms) if staff.time_ms else None,
+        names={show_id("practitioner", did): name for did, name in staff.names if PEOPLE.get(state, did)},
+    )

@@ -1,0 +1,356 @@
+"""The routes of the pages for pharmacists: the counter, receiving, and the work on recalls."""
+
+import logging
+from collections.abc import Awaitable
+from typing import Annotated
+
+import msgspec
+import trio
+from fastapi import Query, Request
+from msgspec import UNSET
+
+from caretrace.answers.fields import Omittable
+from caretrace.answers.product import Arrivals, CounterNotices, CounterVerdict, Custody, CustodyStep, UnreportedPack
+from caretrace.keys.did import encode_did
+from caretrace.operations.goods import Receive, Unpack
+from caretrace.protocol import gs1
+from caretrace.protocol.product_state import LOTS, SERIES
+from node.hospital.services import Services
+from node.hospital.supply_chain.sending import Submission
+from node.hospital.supply_chain.serials import Unit, is_placeholder
+from node.hospital.supply_chain.stock import Handover, Pack, TradeError
+from node.hospital.supply_chain.verification import Facts, Reading, answer_to, custody_of, may_give_unchecked
+from node.hospital.supply_chain.wiring import SupplyChain
+from node.ledger.contracts.entries import Patient
+from node.ledger.contracts.product import UNDO_DAYS
+from node.ledger.contracts.signers import load_speaker
+from node.ledger.views.rendering import show_time_s
+from node.servers.api import authorization
+from node.servers.api.product_operations import carry_out
+from node.servers.api.responses import ProblemError, decode_json, hint_of, person, words_of
+from node.servers.api.routes import JSON, Reveals, route
+from node.servers.api.scanning import Barcodes, InQuery, Scanned, Verdicts, trying
+
+log = logging.getLogger("caretrace.trade")
+
+WAYS_MAX = 5
+_OTHER_CODES = frozenset(("scan.gtin_only", "scan.hibc", "scan.ifa", "scan.isbt"))
+
+
+# --- The counter ------------------------------------------------------------------------------------------------------
+# The pharmacist who has a pack in hand scans it, gives it out, or undoes that.
+
+
+class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
+    """A pack at the counter, and the ``patient`` who gets it.
+
+    If it has no serial number, its ``lot`` names it. Once it is given out, it also needs its ``handover``.
+    """
+
+    gtin: str
+    serial: str | None = None
+    lot: str | None = None
+    expiry: str | None = None
+    handover: str | None = None
+    patient: str | None = None
+    unchecked: bool = False
+
+    def checked(self) -> "CounterPack":
+        """Return it with its numbers in the form in which they are compared."""
+        if self.serial is None and self.lot is None:
+            raise TradeError("request.invalid", "name the serial number, or at least the lot", "serial")
+        serial, lot = None if self.serial is None else gs1.serial(self.serial), self.lot
+        return msgspec.structs.replace(self, gtin=gs1.gtin(self.gtin), serial=serial, lot=lot and gs1.lot(lot))
+
+
+class PharmacyCounter:
+    """The routes of the counter."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._trade = services.trade
+        self._barcodes = Barcodes(services.ledger, services.trade)
+        self._verdicts = Verdicts(services)
+
+    @route("GET /v1/counter/scan", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    async def scan(
+        self, text: Scanned, sure: bool = True, handover: Annotated[str | None, Query(max_length=128)] = None
+    ) -> CounterVerdict:
+        """The verdict on a scanned pack. ``sure=false`` says that Caps Lock may have changed its letters.
+
+        For a code without a serial number, ``handover`` asks about the pack that was given out by that act.
+        """
+        try:
+            read, fault = await trying(self._barcodes.read(text))
+            is_guessed = fault not in (None, "scan.separators") or not (sure or text.upper() == text.lower())
+            named = CounterPack(
+                gtin=read["01"], serial=read.get("21"), lot=read.get("10"), expiry=read.get("17"), handover=handover
+            )
+            shown = await trying(self._verdict(named, self._pack(named), is_guessed=is_guessed))
+        except ProblemError as error:
+            return _show_verdict(Facts(reading=_reading_after(error.code)), error.code)
+        shown.fault = fault or (None if sure else "scan.caps_lock")
+        return shown
+
+    def _pack(self, named: CounterPack) -> Pack | None:
+        """Return the pack with this serial number or handover; None if only its lot is known."""
+        if named.serial is not None:
+            return Pack(named.gtin, named.serial, named.lot, named.expiry)
+        series, _, rest = (named.handover or "").partition(".")
+        try:
+            given = self._trade.handovers.current(Unit(bytes.fromhex(series), int(rest.partition(".")[0][:9])))
+        except ValueError:
+            return None
+        # After an undo, the same unit may stand for the pack of another patient.
+        is_same = given is not None and given.gtin == named.gtin and _name_of(given) == named.handover
+        return Pack(named.gtin, given.serial, named.lot, named.expiry) if given and is_same else None
+
+    async def _facts(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> Facts:
+        if pack is not None:
+            return await self._verdicts.facts(pack, is_guessed=is_guessed)
+        asked = self._verdicts.question(is_guessed=is_guessed)
+        return await self._trade.verification.lot_facts(named.gtin, named.lot or "", named.expiry, asked)
+
+    async def _verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> CounterVerdict:
+        facts = await self._facts(named, pack, is_guessed=is_guessed)
+        shown = _show_verdict(facts)
+        shown.gtin, shown.serial, shown.lot, shown.expiry = named.gtin, named.serial or UNSET, named.lot, named.expiry
+        shown.product = self._trade.book.product(named.gtin)
+        if not (facts.is_known and facts.is_lot):
+            return shown
+        shown.expires = show_time_s(facts.expiry_s)
+        if pack is not None and facts.given_here_s is not None and facts.is_expiry:
+            unit = self._trade.stock.unit(pack)
+            given = self._trade.handovers.current(unit)
+            shown.given = show_time_s(facts.given_here_s)
+            shown.given_by = encode_did(given.pharmacist) if given and given.pharmacist else None
+            shown.reported, shown.may_undo = not self._trade.book.unreported(unit), facts.is_undoable
+            if given is not None and named.serial is None:
+                shown.handover = _name_of(given)
+            if self._trade.implants.is_unconfirmed(unit):
+                # The pack in hand may never have left the shelf. An undo would hide the patient from recalls.
+                shown.unconfirmed, shown.may_undo = True, False
+        return shown
+
+    @route("GET /v1/counter/custody", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    async def custody(self, gtin: InQuery, serial: InQuery | None = None, lot: InQuery | None = None) -> Custody:
+        """The members that had a pack, or the packs of a lot without serial numbers, as far as this member knows."""
+
+        async def work() -> Custody:
+            named = CounterPack(gtin=gtin, serial=serial, lot=lot).checked()
+            await self._facts(named, self._pack(named))  # Fetches missing lists.
+            return await trio.to_thread.run_sync(find, named, self._trade)
+
+        def find(named: CounterPack, trade: SupplyChain) -> Custody:
+            if pack := self._pack(named):
+                packs, entry = [pack], trade.stock.series_and_lot(trade.stock.unit(pack).series)[1]
+            else:
+                entry = trade.lot_stock.entry(named.gtin, named.lot or "")
+                has_serials = trade.lot_stock.has_serials(entry.gtin, entry.lot)
+                packs = [] if has_serials else trade.lot_stock.samples(entry.gtin, entry.lot)
+            ways = [way for each in packs[:WAYS_MAX] if (way := self._way(each))]
+            return Custody(manufacturer=entry.member, ways=ways, more_ways=len(packs[WAYS_MAX:]))
+
+        return await trying(work())
+
+    def _way(self, pack: Pack) -> list[CustodyStep]:
+        try:
+            return custody_of(self._trade.trace.of(self._trade.stock.unit(pack)))
+        except TradeError:
+            return []  # Another member has the pack.
+
+    @route(
+        "POST /v1/counter/give",
+        reveals=Reveals.GOODS,
+        people=authorization.own_pharmacists,
+        with_login="pages",
+        body=JSON.of(CounterPack),
+    )
+    async def give(self, request: Request) -> CounterVerdict:
+        """Give a pack out, to ``patient`` or else to the ward "Counter". The answer is that of a new scan.
+
+        With ``unchecked``, a node that is cut off notes the pack, and reports it later.
+        Without a serial number, each request takes one more pack of the lot. A token must be for the pages' client.
+        """
+        wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
+        patient = None if wish.patient is None else self._patient(wish.patient)
+
+        async def work() -> CounterVerdict:
+            named = wish.checked()
+            pack = self._pack(named)
+            facts = await self._facts(named, pack)
+            answer, later = answer_to(facts), named.unchecked and may_give_unchecked(facts)
+            if answer.code != "genuine" and not later:
+                raise TradeError("product.not_usable", f"the answer for this pack is {answer.code}", "serial")
+            pack = pack or self._trade.lot_stock.to_give(named.gtin, named.lot or "", 1)[0]
+            await self._trade.handovers.give(pack, pharmacist, patient, facts.latest_s, later=later)
+            return await self._verdict(named, pack)
+
+        return await trying(work())
+
+    def _patient(self, did: str) -> bytes:
+        found = load_speaker(self._services.ledger.state, person(did, "patient"))
+        if found is None or not isinstance(found[1], Patient):
+            raise ProblemError(400, "request.invalid", "this is not the code of a patient", field="patient")
+        return found[0]
+
+    @route(
+        "POST /v1/counter/undo",
+        reveals=Reveals.GOODS,
+        people=authorization.own_pharmacists,
+        with_login="pages",
+        body=JSON.of(CounterPack),
+    )
+    async def undo(self, request: Request) -> CounterVerdict:
+        """Return a pack to stock that was given out by mistake, within 10 days. The answer is that of a new scan."""
+        wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
+
+        async def work() -> CounterVerdict:
+            named = wish.checked()
+            pack = self._pack(named)
+            facts = await self._facts(named, pack)
+            if pack is None or not facts.is_undoable:
+                raise TradeError("product.not_dispensed", "this member has not dispensed it in the last 10 days")
+            if not facts.is_fresh and not self._trade.book.unreported(self._trade.stock.unit(pack)):
+                code = "product.cannot_say"
+                raise ProblemError(409, code, words_of(code), hint=hint_of(code))
+            await self._trade.handovers.undo(pack, pharmacist, facts.latest_s)
+            return await self._verdict(named, self._pack(named))
+
+        return await trying(work())
+
+
+def _name_of(handover: Handover) -> str:
+    """Return the name of the act that gave a pack out. Unlike a serial number, it says nothing about the pack."""
+    return f"{handover.series.hex()}.{handover.number}.{handover.time_s}"
+
+
+def _show_verdict(facts: Facts, fault: Omittable[str] = UNSET) -> CounterVerdict:
+    answer = answer_to(facts)
+    return CounterVerdict(
+        answer=answer.code,
+        colour=answer.colour,
+        may_give=answer.code == "genuine",
+        may_give_unchecked=may_give_unchecked(facts),
+        may_undo=False,
+        fault=fault,
+    )
+
+
+def _reading_after(refusal: str) -> Reading:
+    """Return what a refusal says of the text. If lists are missing, the text is fine and the node cannot say."""
+    if refusal == "product.lists_missing":
+        return "exact"
+    return "other" if refusal in _OTHER_CODES else "unclear" if refusal.startswith("scan.") else "none"
+
+
+def _pharmacist(request: Request) -> bytes:
+    """Return the caller's DID; empty for the operator."""
+    caller = request.scope.get("caller")
+    return b"" if caller is None else bytes(caller.did)
+
+
+# --- Receiving --------------------------------------------------------------------------------------------------------
+
+
+class PharmacyArrivals:
+    """The routes of the page on which pharmacists receive and unpack goods."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._trade = services.trade
+
+    @route("GET /v1/counter/arrivals", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    async def arrivals(self) -> Arrivals:
+        """The shipments that are on their way to this member, and its closed containers."""
+        return await trio.to_thread.run_sync(self._trade.arrivals.listed)
+
+    @route(
+        "POST /v1/counter/receive",
+        reveals=Reveals.GOODS,
+        people=authorization.own_pharmacists,
+        with_login="pages",
+        body=JSON.of(Receive),
+    )
+    async def receive(self, request: Request) -> Arrivals:
+        """Accept a shipment or a part of it, or send it back. The answer comes once the ledger has that."""
+        wish = decode_json(await request.body(), Receive)
+        left = await self._after(carry_out(wish, self._trade))
+        who = encode_did(pharmacist) if (pharmacist := _pharmacist(request)) else "the operator"
+        log.info("%s %s goods of shipment %s", who, "received" if wish.accept else "sent back", wish.shipment)
+        return left
+
+    @route(
+        "POST /v1/counter/unpack",
+        reveals=Reveals.GOODS,
+        people=authorization.own_pharmacists,
+        with_login="pages",
+        body=JSON.of(Unpack),
+    )
+    async def unpack(self, request: Request) -> Arrivals:
+        """Open a container. The answer comes once the ledger has that."""
+        return await self._after(carry_out(decode_json(await request.body(), Unpack), self._trade))
+
+    async def _after(self, act: Awaitable[list[Submission]]) -> Arrivals:
+        for done in await trying(act):
+            await trying(self._trade.settlement.wait_for(done.transaction))
+        return await self.arrivals()
+
+
+# --- Recalls ----------------------------------------------------------------------------------------------------------
+
+
+class TaskState(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+    """A task of a recall, and whether it is done."""
+
+    task: str
+    done: bool
+
+
+class PharmacyNotices:
+    """The routes about what a pharmacy must attend to."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._trade = services.trade
+
+    @route("GET /v1/counter/notices", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
+    async def notices(self) -> CounterNotices:
+        """Recalls that concern this member's stock or patients, and packs that were given out but are not reported."""
+        since_s = self._services.wall_ms() // 1000 - UNDO_DAYS * 86_400
+        gone = (each for each in self._trade.book.unreported() if each.refusal is None or each.time_s >= since_s)
+        unreported = list(map(self._unreported, gone))
+        recalls = await trio.to_thread.run_sync(self._trade.recall_work.listed)
+        return CounterNotices(connected=self._services.is_connected(), recalls=recalls, unreported=unreported)
+
+    def _unreported(self, handover: Handover) -> UnreportedPack:
+        state = self._services.ledger.state
+        series = SERIES.get(state, handover.series)
+        lot = series and LOTS.get(state, series.lot)
+        return UnreportedPack(
+            gtin=handover.gtin,
+            serial=None if is_placeholder(handover.serial) else handover.serial,
+            lot=lot.lot if lot else None,
+            given=show_time_s(handover.time_s),
+            refusal=handover.refusal,
+        )
+
+    @route(
+        "POST /v1/counter/tasks",
+        reveals=Reveals.GOODS,
+        people=authorization.own_pharmacists,
+        with_login="pages",
+        body=JSON.of(TaskState),
+    )
+    async def mark_task(self, request: Request) -> CounterNotices:
+        """Note that a task of a recall is done, or open again. Only this node stores that."""
+        wish = decode_json(await request.body(), TaskState)
+        if not any(task.task == wish.task for recall in (await self.notices()).recalls for task in recall.tasks):
+            raise ProblemError(409, "request.invalid", "no recall has this task; it may have changed", field="task")
+        if wish.done:
+            self._trade.book.note_task(bytes.fromhex(wish.task), _pharmacist(request), self._services.wall_ms() // 1000)
+        else:
+            self._trade.book.reopen_task(bytes.fromhex(wish.task))
+        return await self.notices()

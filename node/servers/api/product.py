@@ -1,0 +1,386 @@
+"""The routes about medicines and devices. ``node.hospital.supply_chain`` does the work.
+
+``Products`` has this member's acts, verification, history and stock. ``Implants`` follows devices after they were
+implanted, so that recalls reach them. ``product_acts`` carries the acts out, ``scanning`` reads and judges
+barcodes, and ``pharmacy`` serves the pages for pharmacists.
+"""
+
+from functools import partial, reduce
+from operator import or_
+from typing import Annotated
+from urllib.parse import unquote
+
+import trio
+from fastapi import Path, Query, Request
+from msgspec import UNSET
+from starlette.datastructures import QueryParams
+
+from caretrace.answers.product import (
+    Barcode,
+    Catalog,
+    CatalogChanges,
+    Gs1Responder,
+    Gs1Verification,
+    ImplantedDevice,
+    ImplantList,
+    LotStatus,
+    LotVerdict,
+    PackHistory,
+    PackStep,
+    PackVerdict,
+    Product,
+    ProductRights,
+    QuarantinedPacks,
+    QuarantineList,
+    Shipments,
+    StockList,
+    SubmittedAct,
+    SubmittedActs,
+)
+from caretrace.operations import product as operations
+from caretrace.operations.goods import ACT, FORMS
+from caretrace.operations.product import ImplantSource, ProductTable
+from caretrace.protocol import gs1
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.product import lot_id
+from node.hospital.services import Services
+from node.hospital.supply_chain.stock import Pack
+from node.hospital.supply_chain.verification import Answer, answer_to, is_made_here
+from node.ledger.views.product import show_lot, show_rights
+from node.ledger.views.rendering import show_id, show_time_ms
+from node.servers.api import authorization
+from node.servers.api.people import links_of
+from node.servers.api.product_operations import carry_out
+from node.servers.api.responses import ProblemError, decode_json, hint_of, not_found, person, typed, words_of
+from node.servers.api.routes import (
+    JSON,
+    OWN_FILES,
+    Reveals,
+    route,
+)
+from node.servers.api.scanning import READ_AGAIN, Barcodes, InQuery, Scanned, Verdicts, trying
+
+# --- Acts, verification, history and stock ----------------------------------------------------------------------------
+
+ACT_BYTES_MAX = 4 << 20
+CATALOG_BYTES_MAX = 32 << 20
+ACTS = "/v1/products/acts"
+InPath = Annotated[str, Path(max_length=64)]
+
+
+class Products:
+    """The routes about products."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._ledger = services.ledger
+        self._trade = services.trade
+        self._member = services.custodian.member
+        self._gln = services.gln
+        self._wall_ms = services.wall_ms
+        self._barcodes = Barcodes(services.ledger, services.trade)
+        self._verdicts = Verdicts(services)
+
+    @route(
+        ACT.name,
+        reveals=Reveals.GOODS,
+        body=JSON.of(reduce(or_, FORMS.values())).up_to(ACT_BYTES_MAX),
+        status=202,
+    )
+    async def act(self, request: Request, act: InPath) -> SubmittedActs:
+        """Carry out a product act in this member's name. The answer has the submitted calls.
+
+        An implant with ``serial_unknown``, and its ``take-back``, have none.
+        """
+        form = FORMS.get(act)
+        if form is None:
+            raise ProblemError(404, "http.no_such_path", f"one of {', '.join(FORMS)}", field="act")
+        wish = decode_json(await request.body(), form)
+        done = await trying(carry_out(wish, self._trade))
+        calls = [
+            SubmittedAct(
+                transaction=each.transaction.hex(),
+                holding=show_id("holding", each.holding),
+                quarantine=show_id("quarantine", each.quarantine),
+            )
+            for each in done
+        ]
+        return SubmittedActs(calls=calls)
+
+    @route(
+        "GET /verify/gtin/{gtin}/lot/{lot:path}/ser/{serial:path}", reveals=Reveals.GOODS, people=authorization.anyone
+    )
+    async def verify(
+        self, request: Request, gtin: InPath, lot: InPath, serial: InPath, proof: bool = True
+    ) -> PackVerdict:
+        """Whether a pack is genuine. ``exp`` (YYMMDD) also compares its expiry, and ``history=true`` adds its history.
+
+        ``in_hand=false`` asks only about the number, wherever the pack is.
+        The answer also has the fields of GS1's Lightweight Messaging Standard: ``data``, ``responderGLN``,
+        ``corrUUID``.
+        """
+        steps = request.scope["raw_path"].decode("latin-1").split("/")
+        if len(steps) == len(("", "verify", "gtin", gtin, "lot", lot, "ser", serial)):
+            # Lot and serial number may contain "/ser/". Only the raw path shows where the lot ends.
+            lot, serial = unquote(steps[5]), unquote(steps[7])
+        return await self._verify(self._pack(gtin, serial, lot), request, proof=proof)
+
+    @route("GET /verify/gtin/{gtin}/ser/{serial:path}", reveals=Reveals.GOODS, people=authorization.anyone)
+    async def verify_without_lot(
+        self, request: Request, gtin: InPath, serial: InPath, proof: bool = True
+    ) -> PackVerdict:
+        """The same for a pack whose lot is unknown."""
+        return await self._verify(self._pack(gtin, serial, None), request, proof=proof)
+
+    async def _verify(self, pack: Pack, request: Request, *, proof: bool) -> PackVerdict:
+        asked = request.query_params
+        pack = pack._replace(expiry=asked.get("exp"))
+        is_guessed = asked.get("guessed") == "true"
+        facts = await trying(self._verdicts.facts(pack, is_guessed=is_guessed, in_hand=self._is_in_hand(request)))
+        answer = answer_to(facts)
+        if "corrUUID" in asked:
+            _refuse_message(answer)
+        shown = _with_answer(await trying(self._trade.verification.judge(pack, with_proof=proof)), answer)
+        unit = next(iter(self._trade.serials.find(pack.gtin, pack.serial)), None)
+        # Only the member that has the pack gets its holder and history. For other packs, neither the ledger nor this
+        # node knows them. Attack: a patient or a competitor's staff asks every node, to learn who trades with whom.
+        if _is_insider(request) and unit is not None and self._trade.stock.find(unit) is not None:
+            shown.holder = self._member
+            if asked.get("history") == "true":
+                shown.history = await trio.to_thread.run_sync(self._trade.trace.of, unit)
+        shown.height, shown.data = self._ledger.head.header.height, _gs1_data(answer)
+        shown.verification_timestamp = show_time_ms(self._wall_ms())
+        self._add_responder(shown, asked)
+        return shown
+
+    @route(operations.LOT_VERDICT.name, reveals=Reveals.GOODS, people=authorization.anyone)
+    async def verify_lot(
+        self, request: Request, gtin: InQuery, lot: InQuery, exp: InQuery | None = None, guessed: bool = False
+    ) -> LotVerdict:
+        """Whether packs of a lot may be used, for a code without a serial number. No single pack is checked.
+
+        ``exp`` and ``in_hand`` work as for a pack. ``proof`` is the receipt of the lot's entry in the state.
+        """
+        pack = self._pack(gtin, "0", lot)
+        assert pack.lot is not None, "it was asked for"
+        asked = self._verdicts.question(is_guessed=guessed, in_hand=self._is_in_hand(request))
+        answer = answer_to(await trying(self._trade.verification.lot_facts(pack.gtin, pack.lot, exp, asked)))
+        shown = show_lot(self._ledger.state, lot_id(pack.gtin, pack.lot))
+        return LotVerdict(
+            gtin=pack.gtin,
+            lot=pack.lot,
+            expiry=shown.expiry if shown else None,
+            maker=shown.maker if shown else None,
+            verdict="genuine" if answer.colour == "green" else answer.code,
+            answer=answer.code,
+            proof=self._trade.verification.lot_proof(pack.gtin, pack.lot).hex(),
+        )
+
+    def _is_in_hand(self, request: Request) -> bool:
+        """Tell whether the pack is at this member. Patients, others' staff and GS1's messages ask about a number."""
+        if not _is_insider(request):
+            return False
+        asked = request.query_params
+        return "corrUUID" not in asked and asked.get("in_hand", "").lower() not in ("false", "0")
+
+    def _add_responder(self, shown: Gs1Responder, asked: QueryParams) -> None:
+        shown.responder_gln, shown.corr_uuid = self._gln or UNSET, asked.get("corrUUID", "")[:64] or UNSET
+
+    @route("GET /checkConnectivity", reveals=Reveals.GOODS, people=authorization.anyone)
+    async def check_connectivity(self, request: Request, gtin: InQuery) -> Gs1Responder:
+        """Whether packs of this product can be verified here (GS1 Lightweight Messaging Standard)."""
+        if not is_made_here(self._ledger.state, self._pack(gtin, "0", None).gtin):
+            raise not_found("maker of this product", "product.not_maker")
+        shown = Gs1Responder()
+        self._add_responder(shown, request.query_params)
+        return shown
+
+    @route(operations.BARCODE.name, reveals=Reveals.GOODS, people=authorization.anyone)
+    async def barcode(self, text: Scanned) -> Barcode:
+        """The content of a pack's barcode.
+
+        ``text`` is the scanner's output, or the text that is printed beside the code.
+
+        If the scanner has changed it, the ledger helps to read it, and ``fault`` names the wrong scanner setting.
+        Unless that is ``scan.separators``, verify the pack with ``guessed=true``.
+        """
+        elements, fault = await trying(self._barcodes.read(text))
+        shown = Barcode(
+            gtin=elements.get("01"), serial=elements.get("21"), lot=elements.get("10"), expiry=elements.get("17")
+        )
+        if fault is not None:
+            shown.fault, shown.detail, shown.hint = fault, words_of(fault), hint_of(fault)
+        return shown
+
+    def _pack(self, gtin: str, serial: str, lot: str | None) -> Pack:
+        try:
+            return Pack(gs1.gtin(gtin), gs1.serial(serial), None if lot is None else gs1.lot(lot))
+        except gs1.Gs1Error as error:
+            raise ProblemError(400, error.code, str(error), field=error.field, hint=READ_AGAIN) from None
+
+    @route(operations.TRACE.name, reveals=Reveals.GOODS)
+    async def trace(self, gtin: InQuery, serial: InQuery) -> PackHistory:
+        """The history of a pack that this member holds or has dispensed, oldest first."""
+
+        async def found() -> list[PackStep]:
+            unit = self._trade.stock.unit(self._pack(gtin, serial, None))
+            return await trio.to_thread.run_sync(self._trade.trace.of, unit)
+
+        return PackHistory(gtin=gtin, serial=serial, history=await trying(found()))
+
+    @route(operations.STOCK.name, reveals=Reveals.GOODS)
+    async def stock(self) -> StockList:
+        """The packs that this member holds, by lot, and its closed containers."""
+        return await trio.to_thread.run_sync(self._trade.inventory.held)
+
+    @route(operations.CATALOG.name, reveals=Reveals.GOODS)
+    async def catalog(self) -> Catalog:
+        """The names and strengths that this member has given to products."""
+        return Catalog(products=await trio.to_thread.run_sync(self._trade.book.products))
+
+    @route(operations.NAME_PRODUCTS.name, reveals=Reveals.GOODS, body=JSON.of(ProductTable).up_to(CATALOG_BYTES_MAX))
+    async def name_products(self, request: Request) -> CatalogChanges:
+        """Store names and strengths of products, for the pharmacy's pages. Each replaces the one with its GTIN."""
+        wish, book = decode_json(await request.body(), ProductTable), self._trade.book
+
+        def store() -> CatalogChanges:
+            named = [Product(gtin=gs1.gtin(row.gtin), name=row.name, strength=row.strength) for row in wish.products]
+            old, new = ({each.gtin: each for each in products} for products in (book.products(), named))
+            changed = [each for each in new.values() if old.get(each.gtin) != each]
+            added, removed = len(new.keys() - old.keys()), old.keys() - new.keys() if wish.replace else set()
+            if not wish.dry_run:
+                book.change_products(put=changed, remove=removed)
+            return CatalogChanges(
+                added=added, corrected=len(changed) - added, unchanged=len(new) - len(changed), removed=len(removed)
+            )
+
+        return await trying(trio.to_thread.run_sync(store))
+
+    @route(operations.SHIPMENTS.name, reveals=Reveals.GOODS)
+    async def shipments(self) -> Shipments:
+        """Shipments from and to this member, with their terms, the newest first."""
+        return Shipments(shipments=await trio.to_thread.run_sync(self._trade.inventory.shipments))
+
+    @route(
+        operations.RIGHTS.name,
+        reveals=Reveals.GOODS,
+        openapi={"operationId": "rights_v1_products_rights_get", "summary": "Rights"},
+    )
+    async def trade_rights(self) -> ProductRights:
+        """The members that make products, with their company prefixes, and the regulators."""
+        return show_rights(self._ledger.state)
+
+    @route(operations.LOT.name, reveals=Reveals.GOODS)
+    async def lot(self, gtin: InPath, lot: InPath) -> LotStatus:
+        """One lot. The member that recalled it and the regulators also see how much of it each member has, or had."""
+        pack = self._pack(gtin, "0", lot)
+        assert pack.lot is not None, "it was asked for"
+        name = lot_id(pack.gtin, pack.lot)
+        shown = show_lot(self._ledger.state, name)
+        if shown is None:
+            raise not_found("lot", "product.no_lot")
+        spread = await trio.to_thread.run_sync(self._trade.inventory.of_lot, name)
+        shown.holders, shown.here = spread.holders, spread.here
+        shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
+        return shown
+
+    @route(operations.QUARANTINES.name, reveals=Reveals.GOODS)
+    async def quarantines(self, overdue: bool = False) -> QuarantineList:
+        """Packs in quarantine without a decision. With ``overdue``, only those that have waited for more than a day.
+
+        The list only includes quarantines in blocks that are stored here; ``from`` is the lowest height.
+        """
+        found = await trio.to_thread.run_sync(partial(self._trade.cases.waiting, overdue=overdue))
+        return QuarantineList(quarantines=found, from_=self._ledger.history_from)
+
+    @route(operations.QUARANTINE.name, reveals=Reveals.GOODS)
+    async def quarantine(self, quarantine: InPath) -> QuarantinedPacks:
+        """Packs in quarantine: the reason, the time, and the decision."""
+        raw = typed(IdKind.QUARANTINE, quarantine, "quarantine")
+        shown = await trio.to_thread.run_sync(self._trade.cases.show, raw)
+        if shown is None:
+            raise not_found("quarantine", "product.no_quarantine")
+        return shown
+
+
+def _is_insider(request: Request) -> bool:
+    """Tell whether this member's operator or one of its practitioners asks."""
+    return "asked" not in request.scope or bool(request.scope["asked"].is_own_staff)
+
+
+# --- Implants ---------------------------------------------------------------------------------------------------------
+
+OptionalDid = Annotated[str | None, Query(alias="patient", max_length=64, description="the patient's DID")]
+
+
+class Implants:
+    """The routes about implants. Implanting a device is one of the product acts."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._implants = services.trade.implants
+
+    @route(operations.IMPLANTS.name, reveals=Reveals.RECORDS, view=OWN_FILES)
+    async def listed(self, patient: OptionalDid = None, recalled: bool = False) -> ImplantList:
+        """The implants that this member follows. For a patient, it includes all DIDs that this member knows."""
+        named = None if patient is None else person(patient, "patient")
+        return ImplantList(implants=await self._lines(named, recalled=recalled))
+
+    @route(operations.FOLLOW_IMPLANTS.name, reveals=Reveals.RECORDS, body=JSON.of(ImplantSource))
+    async def follow(self, request: Request) -> ImplantList:
+        """Fetch a patient's implants from the hospital that implanted them, so that this member sees recalls too.
+
+        ``complete`` is false if that hospital did not say which devices it knows only by lot.
+        """
+        wish = decode_json(await request.body(), ImplantSource)
+        patient = person(wish.patient, "patient")
+        is_complete = await trying(self._implants.follow(patient, wish.hospital))
+        return ImplantList(implants=await self._lines(patient), complete=is_complete)
+
+    async def _lines(self, patient: bytes | None, *, recalled: bool = False) -> list[ImplantedDevice]:
+        def found() -> list[ImplantedDevice]:
+            if patient is None:
+                return self._implants.listed(recalled=recalled)
+            others = (each.other for each in links_of(self._services, patient))
+            dids = dict.fromkeys([patient, *(other for other in others if other is not None)])
+            return [line for did in dids for line in self._implants.listed(did, recalled=recalled)]
+
+        return await trio.to_thread.run_sync(found)
+
+
+# --- Verdicts ---------------------------------------------------------------------------------------------------------
+# The verification messages follow GS1's Lightweight Messaging Standard (VRS, DSCSA), in GS1 US's implementation
+# guideline 1.3.
+
+_VERDICTS = {"sent": "not-here", "given-here": "dispensed"}
+
+
+def _with_answer(shown: PackVerdict, answer: Answer) -> PackVerdict:
+    """Add the answer to what the ledger says of a number. ``verdict`` changes only where ``genuine`` would be false."""
+    if shown.verdict == "genuine" and answer.colour != "green":
+        shown.verdict, shown.reason = _VERDICTS.get(answer.code, answer.code), answer.code
+    shown.answer = answer.code
+    return shown
+
+
+def _gs1_data(answer: Answer) -> Gs1Verification:
+    """Return the field ``data`` of a verification message."""
+    return Gs1Verification(
+        verified=answer.failure is None,
+        verification_failure_reason=answer.failure or UNSET,
+        additional_info=answer.information or UNSET,
+    )
+
+
+def _refuse_message(answer: Answer) -> None:
+    """Refuse a verification message that this node cannot answer, since a partner takes "not verified" for a fake.
+
+    Raises:
+        ProblemError: no member makes the product (404), or this node may have missed news (503).
+    """
+    if answer.code == "not-covered":
+        raise not_found("maker of this product", "product.not_maker")
+    if answer.code == "cannot-say":
+        code = "product.cannot_say"
+        raise ProblemError(503, code, words_of(code), hint=hint_of(code))

@@ -1,0 +1,314 @@
+"""Declares routes: who may call each one, what it reveals, and how large its body may be. ``gate`` enforces that.
+
+    @route("GET /v1/cases/{case}", reveals=Reveals.TRAIL, people=rights.case_parties, offices=[OFFICER])
+    async def case(self, case: TypedId) -> Emergency:
+
+The return annotation is the answer in ``/openapi.json``.
+The gateway imports this file, so it must not load the parts of a node.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from functools import cache, cached_property, wraps
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
+
+from fastapi import FastAPI
+from fastapi.params import Depends
+from fastapi.routing import APIRoute
+from starlette.responses import Response
+from starlette.routing import BaseRoute, Match, compile_path
+from starlette.types import Receive, Scope, Send
+from typing_extensions import override
+
+from node.servers.api.responses import JSON_TYPE, MSGPACK, OCTETS, reply
+from node.servers.api.tags import tags_of
+
+if TYPE_CHECKING:
+    from node.servers.api.authorization import Right
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+DESK, OFFICER = "desk", "officer"
+OFFICE_HEADER = "caretrace-office"
+"""Names the office in which a person sends a request. Each route declares the offices that may use it."""
+ONE_RECORD = None
+"""As the limit of a body: the size of a record that the node's settings allow."""
+
+
+class DeclarationError(Exception):
+    """A route lacks its declaration, or has one that is not safe. The program must not start."""
+
+
+class Reveals(Enum):
+    """The most that a route's answer tells. For data about patients, ``noted_as`` is its name in their list."""
+
+    NOTHING = "only whether the request was carried out", ""
+    NETWORK = "the node, the network, its members and studies", ""
+    STAFF = "practitioners and other staff", ""
+    GOODS = "medicines and devices, and the DIDs of patients who got them", ""
+    IDENTITY = "patients' hospital numbers, names, birth dates or addresses", "name and number"
+    REGISTRATION = "a person's keys, hospital, delegates or e-mail address", "registration"
+    TRANSACTIONS = "transactions and entries of the ledger, about anybody", "transaction"
+    CONSENTS = "a patient's consents, exclusions, care teams or treatments", "consents"
+    RESEARCH = "a patient's part in research", "research"
+    RECORDS = "which records or implants a patient has", "list of records"
+    TRAIL = "who has accessed a patient's data", "list of accesses"
+    CONTENT = "the content of records, or their keys", "records"
+
+    def __init__(self, words: str, noted_as: str) -> None:
+        """Take the words for the docs, and those for a patient's list."""
+        self.words = words
+        self.noted_as = noted_as
+
+
+@dataclass(frozen=True, slots=True)
+class Body:
+    """The media type of a request's body, and its limit.
+
+    Attributes:
+        form: its type or JSON Schema for ``/openapi.json``; None for bytes.
+        other_types: further media types that it may have.
+    """
+
+    media_type: str = ""
+    bytes_max: int | None = 64 * 1024
+    form: Any = None
+    is_required: bool = True
+    other_types: tuple[str, ...] = ()
+
+    def up_to(self, bytes_max: int | None) -> Self:
+        """Return the same with another limit."""
+        return replace(self, bytes_max=bytes_max)
+
+    def also(self, *media_types: str) -> Self:
+        """Return the same with further media types."""
+        return replace(self, other_types=media_types)
+
+    def of(self, form: Any) -> Self:
+        """Return the same with a form. A body without a media type becomes JSON."""
+        return replace(self, media_type=self.media_type or JSON_TYPE, form=form)
+
+
+OPTIONAL, JSON, PACKED, BINARY = Body(is_required=False), Body(JSON_TYPE), Body(MSGPACK), Body(OCTETS)
+FORM = Body("application/x-www-form-urlencoded")
+
+
+@dataclass(frozen=True, slots=True)
+class Scopes:
+    """The SMART scopes that open a route: one of ``acts`` on a resource type, or exactly the scope ``named``.
+
+    The type ``*`` means any type, and ``record`` any but Consent and AuditEvent. ``Scopes()`` opens it to any token.
+    """
+
+    acts: str = ""
+    type: str = "*"
+    named: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """How a route limits a member's staff and programs to what concerns that member. See the values below."""
+
+    kind: Literal["concerned", "own files", "whole ledger", "filtered"]
+    subject: tuple[str, ...] = ()
+    is_own_by_default: bool = False
+
+
+CONCERNED = View("concerned")
+"""The gate refuses the request unless each person and thing in its parameters concerns the member."""
+OWN_FILES = View("own files")
+"""The answer comes from the member's own files, so it may be about a patient of any hospital."""
+WHOLE_LEDGER = View("whole ledger")
+"""The answer can be about anybody, so the gate refuses staff and programs."""
+
+
+def filtered(*subject: str, is_own_by_default: bool = False) -> View:
+    """The route leaves out what ``rights.viewer_of`` may not see, unless the parameters ``subject`` name their own."""
+    return View("filtered", subject, is_own_by_default)
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class Route:
+    """The declaration of a route. ``name`` is ``METHOD /path``. Without a caller, it is for the operator only.
+
+    Attributes:
+        anybody: it needs no login.
+        people: the rule for patients and practitioners, who sign their requests.
+        with_login: whose tokens let practitioners use ``people`` without a signature: those of any app, or only those
+            of the pages for staff. A GET is open to any app.
+        staff: the scopes with which staff who have logged in, and have a role, get the member's answer.
+        programs: the same for the hospital's programs.
+        offices: the offices whose holders get the member's answer. The gate notes their looks at patients.
+        tokens: any valid token opens it, also one without a role.
+        certified: the gateway may send it without a token, for a sender whose certificate it has checked.
+        fresh: what the route does, if that needs a login within the last minutes.
+        view: how the member's answer is limited.
+        status: the status of success. ``other_statuses`` come with the same kind of answer.
+        openapi: more for ``/openapi.json``.
+    """
+
+    name: str = field(kw_only=False)
+    reveals: Reveals
+    anybody: bool = False
+    people: "Right | None" = None
+    with_login: Literal["", "any app", "pages"] = ""
+    staff: Scopes | None = None
+    programs: Scopes | None = None
+    offices: Sequence[str] = ()
+    tokens: bool = False
+    certified: bool = False
+    fresh: str = ""
+    view: View = CONCERNED
+    body: Body = OPTIONAL
+    status: int = 200
+    other_statuses: Sequence[int] = ()
+    openapi: Mapping[str, Any] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        """Refuse a declaration that would let a record out without a line in its patient's trail."""
+        if self.reveals is Reveals.CONTENT and (self.anybody or self.programs or self.offices or self.certified):
+            raise DeclarationError(f"{self.name}: only people may get the content of records")
+
+    @property
+    def method(self) -> str:
+        """The HTTP method."""
+        return self.name.partition(" ")[0]
+
+    @property
+    def path(self) -> str:
+        """The path, with its parameters in braces."""
+        return self.name.partition(" ")[2]
+
+    def __call__(self, handler: F) -> F:
+        """Declare that a method answers this route. A method may answer several."""
+        vars(handler).setdefault("routes", []).insert(0, self)
+        return handler
+
+
+route = Route
+
+
+def routes_of(part: object) -> Iterator[tuple[Route, Callable[..., Any]]]:
+    """Yield the routes that the methods of an object, or of a class, declare; each with its method."""
+    for name, method in vars(part if isinstance(part, type) else type(part)).items():
+        for each in getattr(method, "routes", ()):
+            yield each, getattr(part, name)
+
+
+def add_routes(app: FastAPI, part: object, dependencies: Sequence[Depends] = ()) -> list[Route]:
+    """Add a part's routes to an app, and return them.
+
+    Raises:
+        DeclarationError: the part declares none, or has a router of its own.
+    """
+    declared = list(routes_of(part))
+    if not declared or hasattr(part, "router"):
+        raise DeclarationError(f"{type(part).__name__} must declare its routes with @route")
+    app.routes.extend(_LazyRoute(each, handler, dependencies) for each, handler in declared)
+    return [each for each, _ in declared]
+
+
+@cache
+def _pattern(path: str) -> re.Pattern[str]:
+    return compile_path(path)[0]
+
+
+class _LazyRoute(BaseRoute):
+    """Builds FastAPI's route at the first request for its path. Building all of them would delay each start."""
+
+    def __init__(self, declaration: Route, handler: Callable[..., Any], dependencies: Sequence[Depends]) -> None:
+        self._declaration, self._handler, self._dependencies = declaration, handler, dependencies
+        self.path, self.methods = declaration.path, {declaration.method}
+        self._pattern = _pattern(self.path)
+
+    @cached_property
+    def built(self) -> APIRoute:
+        return APIRoute(
+            self.path,
+            _answering(self._handler, self._declaration.status),
+            response_model=None,
+            methods=self.methods,
+            status_code=self._declaration.status,
+            tags=[*tags_of(self._declaration.name)],
+            dependencies=self._dependencies,
+            openapi_extra=dict(self._declaration.openapi),
+        )
+
+    @override
+    def matches(self, scope: Scope) -> tuple[Match, Scope]:
+        return self.built.matches(scope) if self._pattern.match(scope["path"]) else (Match.NONE, {})
+
+    @override
+    async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self.built.handle(scope, receive, send)
+
+
+def _answering(handler: Callable[..., Any], status: int) -> Callable[..., Any]:
+    """Return a handler that sends a struct as JSON, which FastAPI cannot."""
+
+    @wraps(handler)
+    async def answer(**arguments: Any) -> Response:
+        result = await handler(**arguments)
+        return result if isinstance(result, Response) else reply(result, status)
+
+    return answer
+
+
+class DescribedApp(FastAPI):
+    """An app whose ``/openapi.json`` has the answers and bodies that its routes declare."""
+
+    login: Literal["", "signature", "token"] = ""
+    """The security scheme of its callers; none for the operator."""
+
+    @override
+    def openapi(self) -> dict[str, Any]:
+        """Return the document. It is written at the first request for it."""
+        from node.servers.api.openapi import describe
+
+        self.routes[:] = [each.built if isinstance(each, _LazyRoute) else each for each in self.routes]
+        known = self.openapi_schema
+        document = super().openapi()
+        if document is not known:
+            describe(self, document, self.login)
+        return document
+
+
+class RouteTable:
+    """Finds the declaration of a request. Like a router, it takes the first that fits."""
+
+    def __init__(self, routes: Iterable[Route]) -> None:
+        """Take routes in their order.
+
+        Raises:
+            DeclarationError: two have the same name.
+        """
+        self.routes = tuple(routes)
+        if twice := {name for name, count in Counter(each.name for each in self.routes).items() if count > 1}:
+            raise DeclarationError(f"{min(twice)} is declared twice")
+        self._patterns = [(each, each.method, _pattern(each.path)) for each in self.routes]
+
+    def find(self, method: str, path: str) -> tuple[Route | None, dict[str, str]]:
+        """Return the route of a request, if there is one, and the parameters in its path."""
+        for each, own, pattern in self._patterns:
+            if own == method and (found := pattern.match(path)):
+                return each, found.groupdict()
+        return None, {}
+
+    def methods(self, path: str) -> list[str]:
+        """Return the methods that a path has."""
+        return [method for _, method, pattern in self._patterns if pattern.match(path)]
+
+    def require_all_of(self, app: FastAPI) -> None:
+        """Check that an app has no other routes.
+
+        Raises:
+            DeclarationError: it has one.
+        """
+        names = {each.name for each in self.routes}
+        for each in app.routes:
+            for method in {*getattr(each, "methods", "*")} - {"HEAD"}:
+                if (name := f"{method} {getattr(each, 'path', each)}") not in names:
+                    raise DeclarationError(f"{name} has no declaration: see docs/contributing.md, Add a route")

@@ -1,0 +1,387 @@
+"""Serves an ASGI app on listening sockets, and turns away the requests that the node cannot take.
+
+hypercorn 0.18 handles HTTP, in the node's nursery and with our own accept loop. Three things are different from its
+own worker: a client that stops reading does not delay the shutdown, the number of connections is limited, and an
+address in use gives one clear error.
+
+A request is turned away if it exceeds ``Limits``, or if the node is out of service.
+"""
+
+import errno
+import logging
+import os
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from operator import itemgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import trio
+from hypercorn.app_wrappers import ASGIWrapper
+from hypercorn.config import Config
+from hypercorn.events import Closed, Event, RawData, Updated
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from hypercorn.typing import ConnectionState
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from typing_extensions import override
+
+from caretrace.keys.server_certificate import ServerCertificate
+from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_of, words_of
+
+if TYPE_CHECKING:
+    from trio_typing import TaskStatus
+
+log = logging.getLogger("caretrace.http")
+
+
+# More than any limit of connections, so that clients in a burst get 429 instead of a refused connection.
+BACKLOG = 1024
+GRACE_S = 2.0
+IDLE_S = 10.0
+SEND_TIMEOUT_S = 30.0
+TURN_AWAY_S = 1.0
+HEADERS_BYTES_MAX = 16 * 1024
+UNIX_PATH_BYTES_MAX = 107
+
+
+class ListenError(Exception):
+    """The node cannot listen on a configured address."""
+
+    code = "http.cannot_listen"
+
+
+def listen_unix(path: Path, mode: int = 0o600) -> socket.socket:
+    """Listen on a Unix socket that only its owner may connect to, unless ``mode`` lets others; a dead one is replaced.
+
+    Raises:
+        ListenError: another node answers there, or the path is too long or cannot be created.
+    """
+    if len(os.fsencode(path)) > UNIX_PATH_BYTES_MAX:
+        raise ListenError(f"{path} is longer than the {UNIX_PATH_BYTES_MAX} bytes that a socket's path may have")
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        if path.is_socket():
+            _remove_dead(path)
+        # Linux creates the file with the mode of the unbound socket, so others can never connect.
+        os.fchmod(listener.fileno(), 0o600)
+        listener.bind(os.fsencode(path))
+        # Set the mode explicitly, because a service's umask is 0077.
+        path.chmod(mode)
+        listener.listen(BACKLOG)
+    except OSError as error:
+        listener.close()
+        raise ListenError(f"cannot listen on {path}: {error.strerror}") from None
+    except ListenError:
+        listener.close()
+        raise
+    return listener
+
+
+def _remove_dead(path: Path) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        try:
+            probe.connect(os.fsencode(path))
+        except ConnectionRefusedError:
+            path.unlink()
+            return
+    raise ListenError(f"a node is already running and answers on {path}")
+
+
+def listen_tcp(host: str, port: int) -> socket.socket:
+    """Listen on a TCP address; port 0 takes a free one.
+
+    Raises:
+        ListenError: the address is in use, not this machine's, or not allowed.
+    """
+    try:
+        listener = socket.create_server((host, port), family=_family(host), backlog=BACKLOG)
+    except OSError as error:
+        words = "the port is in use" if error.errno == errno.EADDRINUSE else error.strerror or "no such address"
+        raise ListenError(f"cannot listen on {host}:{port}: {words}") from None
+    return listener
+
+
+def _family(host: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
+
+
+class _Connection(TCPServer):
+    """One client's connection; ``idle_since`` is None during a request."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.idle_since: float | None = trio.current_time()
+
+    @override
+    async def run(self) -> None:
+        try:
+            await super().run()
+        except trio.ClosedResourceError:
+            pass  # Its place was needed during the TLS handshake.
+        finally:
+            # Also after a cancellation, no socket stays open.
+            await trio.aclose_forcefully(self.stream)
+
+    _has_left = False
+
+    @override
+    async def _read_data(self) -> None:
+        await super()._read_data()
+        # The client has left. hypercorn would keep its place until the idle timeout, so a program that opens a
+        # connection for each request would soon be refused.
+        self._has_left = True
+        await self.idle_task.stop()
+
+    @override
+    async def _initiate_server_close(self) -> None:
+        # A request can arrive in the moment in which the connection has been idle for too long.
+        if self.idle_since is not None:
+            await super()._initiate_server_close()
+
+    @override
+    async def protocol_send(self, event: Event) -> None:
+        if isinstance(event, Updated):
+            self.idle_since = trio.current_time() if event.idle else None
+        if self._has_left and isinstance(event, Updated):
+            return
+        if not isinstance(event, RawData):
+            await super().protocol_send(event)
+            return
+        async with self.send_lock:
+            try:
+                # hypercorn shields this. Then a client that stops reading could not be dropped.
+                with trio.fail_after(SEND_TIMEOUT_S):
+                    await self.stream.send_all(event.data)
+                return
+            except (
+                trio.BrokenResourceError,
+                trio.BusyResourceError,  # Another part of hypercorn is closing it at the same time.
+                trio.ClosedResourceError,
+                trio.TooSlowError,
+            ):
+                await trio.aclose_forcefully(self.stream)
+        await self.protocol.handle(Closed())
+
+
+def _settings(read_timeout_s: int | None) -> Config:
+    config = Config()
+    config.errorlog = log
+    config.accesslog = None
+    config.keep_alive_timeout = config.ssl_handshake_timeout = IDLE_S
+    config.keep_alive_max_requests = 1_000_000
+    config.h11_max_incomplete_size = HEADERS_BYTES_MAX
+    config.include_server_header = False
+    config.read_timeout = read_timeout_s
+    return config
+
+
+async def serve(
+    app: Callable[..., Awaitable[None]],
+    listeners: Sequence[socket.socket],
+    stop: trio.Event,
+    *,
+    connections_max: int,
+    read_timeout_s: int | None = None,
+    certificate: ServerCertificate | None = None,
+    task_status: "TaskStatus[None]" = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Answer requests until ``stop`` is set; running requests then have two seconds to finish.
+
+    Above ``connections_max`` connections, the one that was idle for longest is closed. If none is idle, the new one
+    gets 429. The files of Unix sockets are removed. With a ``certificate``, all connections use TLS.
+    """
+    context, config, wrapped = WorkerContext(None), _settings(read_timeout_s), ASGIWrapper(app)
+    connections: set[_Connection] = set()
+
+    async def answer(plain: trio.SocketStream) -> None:
+        stream = _with_tls(plain, certificate) if certificate else plain
+        connection = _Connection(wrapped, config, context, ConnectionState({}), stream)
+        # Attack: a client opens connections without using them, so that others cannot connect.
+        idle = _longest_idle(connections) if len(connections) >= connections_max else None
+        if len(connections) >= connections_max and idle is None:
+            await _turn_away(stream)
+            return
+        if idle:
+            connections.remove(idle)
+        connections.add(connection)
+        try:
+            if idle:
+                await trio.aclose_forcefully(idle.stream)
+            await connection
+        except* Exception as defects:
+            # Errors of routes were answered before this. It is an error of hypercorn, and must not end the node.
+            log.error("a connection broke in the HTTP server", exc_info=defects)
+        finally:
+            connections.discard(connection)
+
+    ready = [trio.SocketListener(trio.socket.from_stdlib_socket(listener)) for listener in listeners]
+    names = [listener.getsockname() for listener in listeners if listener.family == socket.AF_UNIX]
+    try:
+        async with trio.open_nursery() as handlers:
+            async with trio.open_nursery() as accepting:
+                accepting.start_soon(partial(trio.serve_listeners, answer, ready, handler_nursery=handlers))
+                task_status.started()
+                await stop.wait()
+                accepting.cancel_scope.cancel()
+            await context.terminated.set()
+            handlers.cancel_scope.deadline = trio.current_time() + GRACE_S
+    finally:
+        for name in names:
+            with suppress(FileNotFoundError):
+                os.unlink(name)
+
+
+def _with_tls(plain: trio.SocketStream, certificate: ServerCertificate) -> trio.abc.Stream:
+    return trio.SSLStream(plain, certificate.context(), server_side=True, https_compatible=True)
+
+
+def _longest_idle(connections: Iterable[_Connection]) -> _Connection | None:
+    idle = [(connection.idle_since, connection) for connection in connections if connection.idle_since is not None]
+    return min(idle, key=itemgetter(0))[1] if idle else None
+
+
+async def _turn_away(stream: trio.abc.Stream) -> None:
+    """Answer 429 and give the client time to read it: closing with unread data would reset the connection."""
+    answer = ProblemError(429, "http.busy", "all connections are in use", retry_after_s=RETRY_AFTER_S).response()
+    lines = [name + b": " + value for name, value in answer.raw_headers]
+    head = [b"HTTP/1.1 429 Too Many Requests", b"connection: close", *lines]
+    with trio.move_on_after(TURN_AWAY_S), suppress(trio.BrokenResourceError):
+        await stream.send_all(b"\r\n".join([*head, b"", bytes(answer.body)]))
+        if isinstance(stream, trio.SocketStream):
+            await stream.send_eof()
+        while await stream.receive_some():
+            pass
+    await trio.aclose_forcefully(stream)
+
+
+def address_of(listener: socket.socket) -> tuple[str, int]:
+    """Return host and port of a TCP listener, which the system chose if the port was 0."""
+    name: Any = listener.getsockname()
+    return name[0], name[1]
+
+
+# --- Limits on simultaneous requests, and on their headers -----------------------------------------------------------
+# Attack: a client sends without end, or keeps many requests open, so that the node has no memory or time for agreement,
+# which runs on the same loop.
+
+HEADERS_MAX = 64
+LINGER_S = 2.0
+
+
+class Limits:
+    """ASGI middleware that refuses requests above a limit with 429 or 431. The gate limits their bodies."""
+
+    def __init__(self, app: ASGIApp, *, requests_max: int) -> None:
+        """Accept ``requests_max`` requests at once."""
+        self._app = app
+        self._requests_max = requests_max
+        self._under_way: set[_Exchange] = set()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Check a request, then pass it on."""
+        if scope["type"] != "http":
+            await self._app(scope, receive, send)
+            return
+        exchange = _Exchange(scope, receive, send, self._under_way.discard)
+        if problem := self._refusal(scope):
+            await problem(scope, exchange.receive, exchange.send)
+            return
+        self._under_way.add(exchange)
+        try:
+            await self._app(scope, exchange.receive, exchange.send)
+        finally:
+            self._under_way.discard(exchange)
+
+    def _refusal(self, scope: Scope) -> ProblemError | None:
+        if len(scope["headers"]) > HEADERS_MAX:
+            return ProblemError(
+                431, "http.headers_too_many", f"too many header fields: the node accepts at most {HEADERS_MAX}"
+            )
+        if len(self._under_way) >= self._requests_max:
+            detail = f"the node already answers {len(self._under_way)} requests"
+            return ProblemError(429, "http.busy", detail, retry_after_s=RETRY_AFTER_S)
+        return None
+
+
+class _Exchange:
+    """One request and its answer. It discards the rest of the body if the answer does not need it."""
+
+    def __init__(self, scope: Scope, receive: Receive, send: Send, answered: Callable[["_Exchange"], None]) -> None:
+        self._answered = answered
+        self._receive = receive
+        self._send = send
+        self._unread = False
+        for name, value in scope["headers"]:
+            if name == b"content-length" and value.isdigit():
+                self._unread = int(value) > 0
+            elif name == b"transfer-encoding":
+                self._unread = True
+
+    async def receive(self) -> Message:
+        message = await self._receive()
+        if message["type"] == "http.disconnect" or not message.get("more_body", False):
+            self._unread = False
+        return message
+
+    async def send(self, message: Message) -> None:
+        is_last = message["type"] == "http.response.body" and not message.get("more_body", False)
+        if not is_last or not self._unread:
+            await self._send(message)
+            return
+        # The client is still sending. It gets the whole answer and some time to read it, because closing at once would
+        # reset the connection. Further data is discarded, or hypercorn's queue would block forever.
+        await self._send({**message, "more_body": True})
+        # Attack: unsigned requests are refused, but occupy all places because their bodies never arrive.
+        self._answered(self)
+        with trio.move_on_after(LINGER_S):
+            await self._drop_rest()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._drop_rest)
+            await self._send({"type": "http.response.body", "body": b""})
+            nursery.cancel_scope.cancel()
+
+    async def _drop_rest(self) -> None:
+        while self._unread:
+            message = await self._receive()
+            self._unread = message["type"] != "http.disconnect" and message.get("more_body", False)
+
+
+# --- Out of service ---------------------------------------------------------------------------------------------------
+# A node that was restored, or has lost its disk, fetches the ledger from the other members. Until then, it would tell
+# its patients that they are unknown, and its clinicians that there are no records. A node whose keys were replaced has
+# no connections until it is restarted.
+
+CATCHING_UP = "node.catching_up"
+KEYS_REPLACED = "node.keys_replaced"
+BACK_IN_SERVICE_S = 5
+# Operators need these paths during that time, and their answers do not depend on the newest state.
+_ABOUT_THE_NETWORK = (
+    "/livez",
+    "/readyz",
+    "/metrics",
+    "/v1/blocks/",
+    "/v1/confirmed",
+    "/v1/epochs",
+    "/v1/genesis",
+    "/v1/hospitals",
+    "/v1/ledger/",
+    "/v1/members",
+    "/v1/proposals",
+    "/v1/state/",
+    "/v1/status",
+)
+# The command that replaces the keys fetches its receipt here.
+_ANSWERED = {CATCHING_UP: _ABOUT_THE_NETWORK, KEYS_REPLACED: (*_ABOUT_THE_NETWORK, "/v1/transactions/")}
+
+
+def require_in_service(code: str, path: str) -> None:
+    """Ask the client to come back if ``code`` is one of those above, except for paths about the node and the network.
+
+    Raises:
+        ProblemError: the node is out of service.
+    """
+    if code and not path.startswith(_ANSWERED[code]):
+        raise ProblemError(503, code, words_of(code), hint=hint_of(code), retry_after_s=BACK_IN_SERVICE_S)

@@ -1,0 +1,131 @@
+"""Puts the looks of the desk and of privacy officers into the lists of the patients whom they see.
+
+The patients are taken from the request and from the answer itself, so a route cannot forget one.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+from starlette.requests import Request
+
+from caretrace.keys.did import DidError, encode_did, parse_did
+from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
+from node.hospital.access_log.entries import LIST, OFFICES_SOURCE, Access, Line
+from node.hospital.access_log.ingest import clean
+from node.hospital.access_log.officer import Note, Officer, Reviews
+from node.hospital.member.threads import in_thread
+from node.hospital.services import Services
+from node.ledger.contracts.entries import Patient
+from node.ledger.contracts.signers import load_speaker
+from node.servers.api.routes import OFFICER, Reveals, Route
+
+SAME_LOOK_MS = 10 * 60_000
+"""Pages repeat their requests. The same look is noted once in this time."""
+_DID = re.compile(r"did:key:z[1-9A-HJ-NP-Za-km-z]+")
+_NUMBER_FIELDS = ("number", "numbers", "found")
+
+
+class OfficeHolder(NamedTuple):
+    """Somebody who works in an office. On the operator's socket, they only state their name."""
+
+    office: str
+    person: Officer
+
+
+def officer_of(request: Request, by: str) -> Officer:
+    """Return who asks. On the operator's socket that is ``by``, whose looks the gate then notes like an officer's."""
+    name = clean(by) or "operator"
+    stated = OfficeHolder(OFFICER, Officer(name, name, logged_in=False))
+    request.scope.setdefault("who", {"user": name})
+    holder: OfficeHolder = request.scope.setdefault("office", stated)
+    return holder.person
+
+
+class OfficeLooks:
+    """Writes a line of the hospital's own log for each patient in an answer to an office."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._reviews = Reviews(services.own_log, services.custodian, services.ledger, services.wall_ms)
+        self._period = 0
+        self._noted = set[tuple[object, ...]]()
+
+    async def note(self, holder: OfficeHolder, route: Route, parameters: Mapping[str, str], answer: bytes) -> None:
+        """Store the lines. They are on the disk when this returns.
+
+        Raises:
+            VaultError: they cannot be stored. Then the answer must not leave.
+        """
+        now_ms = self._services.wall_ms()
+        if self._period != now_ms // SAME_LOOK_MS:
+            self._period, self._noted = now_ms // SAME_LOOK_MS, set()
+        await in_thread(self._note, holder, route, parameters, answer, now_ms)
+
+    def _note(
+        self, holder: OfficeHolder, route: Route, parameters: Mapping[str, str], answer: bytes, now_ms: int
+    ) -> None:
+        log, person, noted = self._services.own_log, holder.person, self._noted
+        chosen = self._patients(dict(parameters))
+        shown = chosen | self._patients(_decoded(answer))
+        if len(shown) == 1 and route.reveals is Reveals.IDENTITY:
+            chosen = shown
+        whats = {each: route.reveals.noted_as if each in chosen else LIST for each in shown}
+        new = {each: what for each, what in whats.items() if (holder, each, what) not in noted}
+        # The officer's own routes write fuller notes. For the others, this one shows the look to other officers.
+        look = holder, route, frozenset(chosen)
+        if holder.office == OFFICER and not route.path.startswith(OFFICERS_PATH) and look not in noted:
+            note = Note(person, patients=tuple(log.numbers_in_log(sorted(chosen))))
+            self._reviews.note("patient" if chosen else "list", note)
+        lines = [Access(each, _line(person, what, now_ms), holder.office) for each, what in new.items()]
+        log.take(lines, now_ms, is_delivery=False)
+        noted.update((look, *((holder, *each) for each in new.items())))
+
+    def _patients(self, value: object) -> set[str]:
+        """Return the patients whom some JSON names: by their DID if they have one, else by their hospital number."""
+        found, state = set[str](), self._services.ledger.state
+        for text in set(_ids_in(value)):
+            if "|" in text:
+                owner = self._services.patient_numbers.owner(text)
+                found.add(encode_did(owner) if owner else text)
+                continue
+            # Users' text may only look like a DID.
+            with suppress(DidError):
+                speaker = load_speaker(state, parse_did(text))
+                if speaker and isinstance(speaker[1], Patient):
+                    found.add(encode_did(speaker[0]))
+        return found
+
+
+def _decoded(answer: bytes) -> object:
+    """Return the JSON of an answer. A receipt is not JSON: its caller has seen the transaction's id before."""
+    return msgspec.json.decode(answer) if answer[:1] in (b"{", b"[") else None
+
+
+def _ids_in(value: object, field: str = "") -> Iterator[str]:
+    """Yield the DIDs in some JSON, and the hospital numbers in the fields for them."""
+    if isinstance(value, dict):
+        for name, each in value.items():
+            yield from _DID.findall(name)
+            yield from _ids_in(each, name)
+    elif isinstance(value, list):
+        for each in value:
+            yield from _ids_in(each, field)
+    elif isinstance(value, str):
+        yield from [value] if field in _NUMBER_FIELDS and "|" in value else _DID.findall(value)
+
+
+def _line(person: Officer, what: str, now_ms: int) -> Line:
+    return Line(
+        time_ms=now_ms,
+        who=clean(person.id),
+        name=clean(person.name),
+        act="read",
+        what=what,
+        purpose="",
+        outcome="ok",
+        source=OFFICES_SOURCE,
+    )

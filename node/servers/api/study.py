@@ -1,0 +1,317 @@
+"""The routes about research: studies, patients' research rules and participation, and ethics boards."""
+
+from collections.abc import Callable
+from typing import Annotated, Literal
+
+import msgspec
+from fastapi import Query, Request
+from starlette.responses import Response
+
+from caretrace.answers.consent import ReadCheck, SealedCheck
+from caretrace.answers.study import (
+    ChoiceSecret,
+    ChoiceSecrets,
+    EthicsBoards,
+    ExportHospitals,
+    Participation,
+    PatientResearch,
+    SealedCohort,
+    SealedExportStep,
+    Study,
+    StudyPage,
+    StudyResultPage,
+    StudyTicket,
+)
+from caretrace.operations import study as operations
+from caretrace.operations.study import StudyDescription
+from caretrace.protocol.codec import MemberName, Uint, encode
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.refusals import REFUSALS, refusal_of
+from node.hospital.member.custodian import WithheldError
+from node.hospital.member.threads import in_thread
+from node.hospital.people.staff import StaffError
+from node.hospital.research.encrypted_extracts import Pseudonym
+from node.hospital.research.encrypted_rules import FileView, ResearchFile
+from node.hospital.research.export_lines import hospitals_of
+from node.hospital.research.exports import ExportRequest
+from node.hospital.research.study import Lists, load_file
+from node.hospital.services import Services
+from node.ledger.contracts.entries import PEOPLE, STUDIES, Patient, StudyEntry, present_name
+from node.ledger.contracts.study import (
+    hospital_of,
+    is_named,
+    is_open,
+    needs_ticket,
+    sealed_rules_by_member,
+    with_admission,
+)
+from node.ledger.views.rendering import PAGE_LENGTH_MAX, show_id, show_time_ms
+from node.ledger.views.study import (
+    list_boards,
+    list_sealed_results,
+    list_studies,
+    show_participation,
+    show_research_of,
+    show_results,
+    show_study,
+)
+from node.servers.api import authorization
+from node.servers.api.delegates import refuse_excluded
+from node.servers.api.responses import (
+    MSGPACK,
+    Content,
+    PathDid,
+    ProblemError,
+    ShortLimit,
+    TypedId,
+    decode_json,
+    hint_of,
+    not_found,
+    person,
+    typed,
+)
+from node.servers.api.routes import (
+    JSON,
+    Reveals,
+    route,
+)
+
+
+class ExportStep(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+    """One step of an export at one member."""
+
+    member: MemberName
+    step: Literal["lines", "roll", "part"]
+    nonce: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
+    start: Uint = 0
+    after: Pseudonym | None = None
+
+
+PackedResearchFile = Annotated[Response, Content(MSGPACK, "The sealed rule, the withdrawals and the studies.")]
+
+
+class Studies:
+    """The routes about research. None of them writes to the ledger."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+        self._matching = services.matching
+        self._exports = services.study_data.exports
+        self._staff = services.staff
+        self._member = services.custodian.member
+        self._count_min = services.genesis.parameters.study_count_min
+
+    @property
+    def _time_s(self) -> int:
+        return self._ledger.head.header.time_ms // 1000
+
+    @route(operations.STUDIES.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    async def studies(
+        self,
+        before: Annotated[str, Query(max_length=64, description="a study; those stated before it follow")] = "",
+        limit: ShortLimit = PAGE_LENGTH_MAX,
+    ) -> StudyPage:
+        """Studies, the newest first, a page at a time. Small numbers of participants are not shown."""
+        raw = self._known(before, "before") if before else None
+        page = list_studies(self._ledger.state, self._time_s, self._count_min, raw, limit)
+        page.studies = [self._described(each) for each in page.studies]
+        return page
+
+    def _described(self, shown: Study) -> Study:
+        """Add what the leading member says about a study. Without a contact of its own, people ask the hospital's."""
+        staff = self._staff.of(shown.member)
+        texts = self._staff.about_study(typed(IdKind.STUDY, shown.study, "study"), staff.member)
+        shown.title, shown.summary = texts["title"], texts["summary"]
+        shown.contact, shown.hospital = texts["contact"] or staff.contact or None, staff.hospital or None
+        return shown
+
+    @route(operations.DESCRIBE_STUDY.name, reveals=Reveals.NOTHING, body=JSON.of(StudyDescription))
+    async def describe(self, study: TypedId, request: Request) -> Study:
+        """Tell participants about a study that this member leads: `title`, `summary`, `contact`; empty removes one."""
+        given = msgspec.structs.asdict(decode_json(await request.body(), StudyDescription))
+        texts = {name: text.strip() for name, text in given.items() if text is not None}
+        try:
+            await self._staff.describe_study(self._known(study), texts)
+        except StaffError as error:
+            raise ProblemError(403, error.code, str(error)) from None
+        return await self.study(study)
+
+    def _known(self, study: str, field: str = "study") -> bytes:
+        raw = typed(IdKind.STUDY, study, field)
+        if STUDIES.get(self._ledger.state, raw) is None:
+            raise not_found("study", "study.not_found")
+        return raw
+
+    @route(operations.STUDY.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    async def study(self, study: TypedId) -> Study:
+        """The newest version of a study, its description, and the progress of its enrolment."""
+        shown = show_study(self._ledger.state, self._known(study), self._time_s, self._count_min)
+        assert shown is not None, "it is known"
+        return self._described(shown)
+
+    @route(operations.PARTICIPATION.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    async def participant(self, request: Request, study: TypedId, did: PathDid) -> Participation:
+        """A patient's current or past part in a study, and the reasons."""
+        state, raw, patient = self._ledger.state, self._known(study), person(did, "did")
+        refuse_excluded(request, self._services, patient)
+        shown, file = show_participation(state, raw, patient), load_file(state, patient, self._time_s, raw)
+        if file is not None and not (shown and shown.takes_part):
+            filed = next(each for each in file.studies if each.study == raw)
+            if file.rule is not None and (sealed := self._view(file).show_part(filed)):
+                shown, sealed.results = sealed, show_results(state, raw, patient)
+        if shown is None:
+            raise not_found("participant", "study.not_participant")
+        return shown
+
+    @route(operations.RESEARCH.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    async def research(self, request: Request, did: PathDid) -> PatientResearch:
+        """A patient's research rule, and their open studies. Only the patient's hospital opens a sealed rule."""
+        state, patient = self._ledger.state, person(did, "did")
+        refuse_excluded(request, self._services, patient)
+        file = load_file(state, patient, self._time_s)
+        if file is None or file.rule is None:
+            return show_research_of(state, patient, self._time_s)
+        shown = self._view(file).show()
+        for part in shown.studies:
+            part.results = show_results(state, typed(IdKind.STUDY, part.study, "study"), patient)
+        return shown
+
+    def _view(self, file: ResearchFile) -> FileView:
+        return FileView(file, self._matching.choices(self._ledger.state, file.patient), show_time_ms)
+
+    @route(operations.SEALED_CHOICES.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    async def file(
+        self,
+        request: Request,
+        did: PathDid,
+        study: Annotated[str, Query(max_length=64, description="a study that is not open")] = "",
+    ) -> PackedResearchFile:
+        """A patient's sealed rule and withdrawals with the open studies, as MessagePack, for a wallet to open."""
+        patient = person(did, "did")
+        refuse_excluded(request, self._services, patient)
+        file = load_file(self._ledger.state, patient, self._time_s, self._known(study) if study else None)
+        if file is None:
+            raise not_found("patient", "identity.not_patient")
+        return Response(encode(file), media_type=MSGPACK)
+
+    @route(operations.SECRETS.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
+    async def secrets(self, request: Request, did: PathDid, reader: PathDid) -> ChoiceSecrets:
+        """The secrets of a patient's choices, which their hospital seals to the patient or to a delegate."""
+        state, patient = self._ledger.state, person(did, "did")
+        if not isinstance(PEOPLE.get(state, patient), Patient):
+            raise not_found("patient", "identity.not_patient")
+        refuse_excluded(request, self._services, patient)
+        secrets = await self._matching.secrets(patient, person(reader, "reader"))
+        if secrets is None:
+            raise _refused(503, "research.unreachable", f"no answer from {hospital_of(state, patient)}")
+        return ChoiceSecrets(
+            secrets=[ChoiceSecret(commitment=each.commitment.hex(), sealed=each.sealed.hex()) for each in secrets]
+        )
+
+    @route(operations.TICKET.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
+    async def ticket(self, study: TypedId, did: PathDid) -> StudyTicket:
+        """Whether a patient with a sealed rule takes part: the answer of their hospital, sealed to the researcher."""
+        state, patient = self._ledger.state, person(did, "did")
+        raw, entry = self._entry(study)
+        sealed = None
+        if is_open(entry, self._time_s) and needs_ticket(state, raw, entry, patient):
+            sealed = await self._matching.ticket(raw, patient)
+            if sealed is None:
+                raise _refused(503, "research.unreachable", f"no answer from {hospital_of(state, patient)}")
+        return StudyTicket(is_named=is_named(state, raw, patient), sealed=None if sealed is None else sealed.hex())
+
+    @route(operations.COHORT.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
+    async def cohort(self, study: TypedId) -> SealedCohort:
+        """The participants with sealed rules, sealed to the researcher. Hospitals answer only after `study.pull`."""
+        lists = await self._lists(*self._entry(study))
+        return SealedCohort(sealed=[each.hex() for each in lists.sealed], missing=lists.missing)
+
+    async def _lists(self, raw: bytes, entry: StudyEntry) -> Lists:
+        """Return the hospitals' lists of participants, unless too few take part."""
+        if not sealed_rules_by_member(self._ledger.state):
+            return Lists([], 0, [])
+        if (leader := present_name(entry.member, self._ledger.state)) != self._member:
+            detail = f"hospitals list their participants only for the node of {leader}"
+            raise ProblemError(403, "access.other_member", detail, hint=f"--node with the node of {leader}")
+        lists = await self._matching.lists(raw)
+        if entry.participants + lists.at_least < self._count_min:
+            if lists.missing:
+                raise _refused(503, "research.unreachable", f"no answer from {', '.join(lists.missing)}")
+            raise _refused(403, "study.too_few", REFUSALS["study.too_few"].text({"least": self._count_min}))
+        return lists
+
+    @route(operations.EXPORTING_HOSPITALS.name, reveals=Reveals.NETWORK, people=authorization.researcher_of_study)
+    async def export_hospitals(
+        self, study: TypedId, count: Annotated[bool, Query(description="refuse if too few take part")] = False
+    ) -> ExportHospitals:
+        """The hospitals whose patients may take part in a study, or were exported."""
+        raw, entry = self._entry(study)
+        if count:
+            await self._lists(raw, entry)
+        return ExportHospitals(hospitals=await in_thread(hospitals_of, self._ledger.state, raw, entry, reads_only=True))
+
+    @route(
+        operations.EXPORT_STEP.name,
+        reveals=Reveals.CONTENT,
+        people=authorization.researcher_of_study,
+        body=JSON.of(ExportStep),
+    )
+    async def export_step(self, study: TypedId, request: Request) -> SealedExportStep:
+        """Ask a `member` for one `step` of an export. Its answer is signed, and sealed to the researcher."""
+        asked, height = decode_json(await request.body(), ExportStep), self._ledger.head.header.height
+        place = (bytes.fromhex(asked.nonce), asked.start, asked.after or "")
+        try:
+            sealed = await self._exports.ask(
+                asked.member, ExportRequest(asked.step, self._known(study), height, *place)
+            )
+        except WithheldError as error:
+            raise _refused(_EXPORT_STATUSES.get(refusal_of(error.code).kind, 502), error.code, str(error)) from None
+        return SealedExportStep(sealed=sealed.hex())
+
+    @route(operations.RESULTS.name, reveals=Reveals.RESEARCH, people=authorization.anyone_for_their_part)
+    async def results(
+        self, study: TypedId, before: Annotated[int | None, Query(ge=0, description="`next` of the last page")] = None
+    ) -> StudyResultPage:
+        """Results for participants whom the ledger does not name, the newest first. Each opens for one of them."""
+        return list_sealed_results(self._ledger.state, self._known(study), before)
+
+    def _entry(self, study: str) -> tuple[bytes, StudyEntry]:
+        raw = self._known(study)
+        entry = STUDIES.get(self._ledger.state, raw)
+        assert entry is not None, "it is known"
+        return raw, entry
+
+    @route(operations.ETHICS_BOARDS.name, reveals=Reveals.NETWORK, people=authorization.anyone)
+    async def boards(self) -> EthicsBoards:
+        """The practitioners whom the members have appointed as ethics boards."""
+        return EthicsBoards(ethics_boards=list_boards(self._ledger.state))
+
+
+_EXPORT_STATUSES = {"refused": 403, "unreachable": 503}
+
+
+def _refused(status: int, code: str, detail: str) -> ProblemError:
+    return ProblemError(status, code, detail, hint=hint_of(code))
+
+
+def check_with_sealed_rule(
+    services: Services, study_id: bytes, patient: bytes | None, check: Callable[[StateReader], ReadCheck]
+) -> ReadCheck:
+    """Check a read for a study. If a sealed rule decides, add the answer for the case that the patient takes part."""
+    state = services.ledger.state
+    study = STUDIES.get(state, study_id)
+    if patient is None or study is None or not needs_ticket(state, study_id, study, patient):
+        return check(state)
+    member, if_participant = hospital_of(state, patient), check(with_admission(state, study_id, study, patient, 0))
+    shown = if_participant if services.matching.takes_part(state, study_id, study, patient) else check(state)
+    # Attack: somebody who does not lead the study asks about a record, to learn its patient and that they have a rule.
+    if if_participant.decision != "permit":
+        return shown
+    is_decided = member == services.custodian.member
+    sealed = SealedCheck(
+        patient=show_id("patient", patient), member=member, if_participant=if_participant, is_decided=is_decided
+    )
+    return msgspec.structs.replace(shown, sealed=sealed)

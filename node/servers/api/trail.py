@@ -1,0 +1,274 @@
+"""The routes that show the trail of a person, a thing, a member or the whole network, page by page."""
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from datetime import datetime
+from functools import cache, partial
+from typing import Annotated, TypeVar
+
+import trio
+from fastapi import Depends, Path, Query, Request
+from msgspec import UNSET
+from starlette.responses import Response
+
+from caretrace.answers.trail import ActorNames, TrailLine, TrailPage
+from caretrace.keys.did import is_did, parse_did
+from caretrace.operations.trail import NETWORK_TRAIL, PATIENT_TRAIL, PRACTITIONER_TRAIL, PROOF_OF_TRAIL, RECORD_TRAIL
+from caretrace.protocol.codec import encode
+from caretrace.protocol.ids import IdKind
+from node.hospital.member.threads import in_thread
+from node.hospital.services import Services
+from node.ledger.contracts.entries import (
+    MEMBERS,
+    PEOPLE,
+    RECORDS,
+    STUDIES,
+    MemberEntry,
+    Patient,
+    Practitioner,
+    present_name,
+)
+from node.ledger.contracts.signers import KEPT_KEYS
+from node.ledger.views.delegates import DelegateViewer
+from node.ledger.views.rendering import show_time_ms
+from node.ledger.views.trail import HIDDEN, audit_for, audit_network
+from node.servers.api import authorization
+from node.servers.api.authorization import viewer_of
+from node.servers.api.delegates import is_hidden, refuse_limited, trail_viewer, withheld
+from node.servers.api.responses import MSGPACK, Content, PathDid, ProblemError, TypedId, not_found, person, typed
+from node.servers.api.routes import (
+    OFFICER,
+    Reveals,
+    filtered,
+    route,
+)
+from storage.ledger import Ledger, TrailPages
+
+# --- Reading a trail --------------------------------------------------------------------------------------------------
+# A trail is read in turns, so that a long one does not delay other work.
+
+N = TypeVar("N", bound=ActorNames)
+
+LINES_PER_TURN = 20
+PAGE_LENGTH_MAX = 1000
+
+From = Annotated[str, Query(alias="from", max_length=40, description="RFC 3339")]
+To = Annotated[str, Query(alias="to", max_length=40, description="RFC 3339")]
+After = Annotated[int, Query(ge=0, le=1 << 62, description="the next of the page before")]
+Limit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="a page ends with the block that has this line")]
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """Two block times, inclusive, in milliseconds since 1970."""
+
+    from_ms: int
+    until_ms: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A page of a trail: about ``limit`` lines in a period, above the height ``after``."""
+
+    period: Period
+    after: int
+    limit: int
+
+
+async def _period(since: From = "", until: To = "") -> Period:
+    return Period(_moment_ms(since, "from") or 0, _moment_ms(until, "to"))
+
+
+async def _part(period: Annotated[Period, Depends(_period)], after: After = 0, limit: Limit = PAGE_LENGTH_MAX) -> Part:
+    return Part(period, after, limit)
+
+
+AskedPeriod = Annotated[Period, Depends(_period)]
+AskedPart = Annotated[Part, Depends(_part)]
+
+
+async def take_turns(number: int) -> None:
+    """Let other tasks run now and then, by the number of a line: agreement runs on the same loop."""
+    if number % LINES_PER_TURN == 0:
+        await trio.lowlevel.checkpoint()
+
+
+async def _page_of(ledger: Ledger, lines: Iterable[tuple[int, TrailLine | None]], limit: int) -> TrailPage:
+    """Return the answer for one page; lines come with their heights, and lines that are None are only counted.
+
+    Hidden lines (``HIDDEN``) are not even counted, so that the pages do not reveal them.
+
+    ``next`` is ``after`` of the next page, or None. ``time`` is that of the newest block, by which permits and
+    emergencies expire.
+    """
+    head = ledger.head.header
+    entries: list[TrailLine] = []
+    count = last = 0
+    following: int | None = None
+    for number, (height, line) in enumerate(lines):
+        await take_turns(number)
+        if (height, line) == HIDDEN:
+            continue
+        if count >= limit and height > last:
+            following = last
+            break
+        count, last = count + 1, height
+        if line is not None:
+            entries.append(line)
+    return TrailPage(entries=entries, next=following, height=head.height, time=show_time_ms(head.time_ms))
+
+
+def _moment_ms(text: str, field: str) -> int | None:
+    if not text:
+        return None
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        moment = None
+    if moment is None or moment.tzinfo is None:
+        raise ProblemError(400, "request.invalid", "this is not a time of the form 2026-11-03T10:00:00Z", field=field)
+    return round(moment.timestamp() * 1000)
+
+
+# --- The routes -------------------------------------------------------------------------------------------------------
+
+Name = Annotated[str, Path(max_length=32, description="member")]
+BytesMax = Annotated[int | None, Query(ge=1, description="end the newest page at about this size")]
+Outcomes = Annotated[int, Query(ge=1, le=1000, description="how many outcomes at most")]
+Before = Annotated[int | None, Query(ge=0, le=1 << 62, description="the value next of the newer page")]
+TrailProof = Annotated[Response, Content(MSGPACK, "A page of outcomes with its proof: docs/spec/trail.md.")]
+
+
+class Audits:
+    """The routes that show trails, the oldest line first."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._ledger = services.ledger
+
+    @route(
+        PATIENT_TRAIL.name,
+        reveals=Reveals.TRAIL,
+        people=authorization.patient_in_path,
+        offices=[OFFICER],
+        view=filtered("did"),
+    )
+    @route(PRACTITIONER_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.person_in_path, view=filtered("did"))
+    async def person(self, request: Request, did: PathDid, part: AskedPart) -> TrailPage:
+        """Who read or changed a patient's data; or what a practitioner read, requested, and was refused."""
+        subject = person(did, "did")
+        viewer = await trail_viewer(request, self._services, subject)
+        page = await self._page(partial(audit_for, viewer, self._ledger, subject), part)
+        page.withheld = isinstance(viewer, DelegateViewer) or UNSET
+        return page
+
+    @route(PROOF_OF_TRAIL.name, reveals=Reveals.TRAIL, people=authorization.patient_in_path)
+    async def proof(
+        self, request: Request, did: PathDid, limit: Outcomes = 150, before: Before = None, bytes_max: BytesMax = None
+    ) -> TrailProof:
+        """A patient's newest outcomes, and the proof that none is missing; in MessagePack (spec/trail.md)."""
+        patient = person(did, "did")
+        if not isinstance(PEOPLE.get(self._ledger.state, patient), Patient):
+            raise not_found("patient", "identity.unknown")
+        await refuse_limited(request, self._services, patient)
+        pages = TrailPages(self._ledger, patient)
+        if before is None:
+            return Response(
+                encode(await in_thread(pages.newest, limit, bytes_max, reads_only=True)), media_type=MSGPACK
+            )
+        page = await in_thread(pages.older, before, limit, reads_only=True)
+        if page is None:
+            raise ProblemError(400, "request.invalid", "no page of this node has this value in next", field="before")
+        return Response(encode(page), media_type=MSGPACK)
+
+    @route(
+        RECORD_TRAIL.name,
+        reveals=Reveals.TRAIL,
+        people=authorization.patient_of_record,
+        view=filtered("record"),
+    )
+    async def record(self, request: Request, record: TypedId, part: AskedPart) -> TrailPage:
+        """Who read or changed a record."""
+        raw = typed(IdKind.RECORD, record, "record")
+        if await is_hidden(request, self._services, raw):
+            raise withheld()
+        entry = RECORDS.get(self._ledger.state, raw)
+        viewer = await trail_viewer(request, self._services, entry.patient if entry else None)
+        return await self._page(partial(audit_for, viewer, self._ledger, raw), part)
+
+    @route("GET /v1/audit/studies/{study}", reveals=Reveals.TRAIL, view=filtered())
+    async def study(self, request: Request, study: TypedId, part: AskedPart) -> TrailPage:
+        """What happened to a study."""
+        raw = typed(IdKind.STUDY, study, "study")
+        if STUDIES.get(self._ledger.state, raw) is None:
+            raise not_found("study", "study.not_found")
+        return await self._trail(request, raw, part)
+
+    @route("GET /v1/audit/proposals/{proposal}", reveals=Reveals.NETWORK)
+    async def proposal(self, proposal: TypedId, part: AskedPart) -> TrailPage:
+        """What happened to a proposal. It concerns every member."""
+        return await self._page(
+            partial(audit_for, None, self._ledger, typed(IdKind.PROPOSAL, proposal, "proposal")), part
+        )
+
+    @route("GET /v1/audit/members/{name}", reveals=Reveals.TRAIL, view=filtered("name"))
+    async def member(self, request: Request, name: Name, part: AskedPart) -> TrailPage:
+        """The calls of a member's organisation, and the decisions about the member."""
+        return await self._trail(request, self._known(name).organisation_key, part)
+
+    @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered("member"))
+    async def network(
+        self,
+        request: Request,
+        part: AskedPart,
+        member: Annotated[str, Query(max_length=32, description="whom it concerns")] = "",
+    ) -> TrailPage:
+        """Everything that happened. With ``member``, only what concerns its people, its patients, and its records."""
+        name = self._known(member).name if member else None
+        return await self._page(partial(audit_network, self._ledger, member=name, viewer=viewer_of(request)), part)
+
+    def _known(self, name: str) -> MemberEntry:
+        member = MEMBERS.get(self._ledger.state, name)
+        if member is None:
+            raise not_found("member", "member.unknown")
+        return member
+
+    async def _trail(self, request: Request, subject: bytes, part: Part) -> TrailPage:
+        return await self._page(partial(audit_for, viewer_of(request), self._ledger, subject), part)
+
+    async def _page(self, find: Callable[..., Iterator[tuple[int, TrailLine | None]]], part: Part) -> TrailPage:
+        head, period = self._ledger.head.header.height, part.period
+        lines = find(head, from_ms=period.from_ms, until_ms=period.until_ms, after=part.after)
+        shown = ((height, line and named(self._services, line, line.actor, line.member)) for height, line in lines)
+        return await _page_of(self._ledger, shown, part.limit)
+
+
+def named(services: Services, answer: N, actor: str, member: str) -> N:
+    """Add the names of somebody who acted at a member to an answer, and return it.
+
+    If a member itself acted, this is the name of its hospital. The role comes from the practitioner's newest enrolment.
+    """
+    hospital, state = services.staff.of(member).hospital or None, services.ledger.state
+    answer.actor_name, answer.actor_role, answer.hospital = None if is_did(actor) else hospital, None, hospital
+    if is_did(actor) and isinstance(person := PEOPLE.get(state, did := parse_did(actor)), Practitioner):
+        # Attack: a member gives another member's practitioner a false name. Only the enrolling member may do so.
+        answer.actor_name, answer.actor_role = services.staff.name_of(did, person.member), person.role
+        answer.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
+    # After a merger, the line keeps the old hospital's name, and the successor answers questions about it.
+    answer.ask = services.staff.of(present_name(member, state)).contact or None
+    return answer
+
+
+class NameCache:
+    """Does the same as ``named`` for the lines of one answer: thousands of lines are about a few people."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._names = cache(lambda actor, member: named(services, ActorNames(), actor, member))
+
+    def add(self, line: TrailLine) -> None:
+        """Add the names of a line's actor."""
+        names = self._names(line.actor, line.member)
+        for field in ActorNames.__struct_fields__:
+            setattr(line, field, getattr(names, field))

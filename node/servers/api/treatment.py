@@ -1,0 +1,148 @@
+"""The routes by which a hospital's record system or desk declares treatments, and patients see them."""
+
+from codecs import BOM_UTF8
+from datetime import UTC, datetime, time, timedelta
+from typing import TypeVar
+
+from fastapi import Request
+from msgspec.structs import asdict
+
+from caretrace.answers import treatment as answers
+from caretrace.operations import treatment as operations
+from caretrace.operations.treatment import DECLARE_TREATMENT, END_TREATMENT, TreatmentToDeclare, TreatmentToEnd
+from caretrace.protocol.codec import Value
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.refusals import REFUSALS
+from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
+from node.hospital.member.custodian import why_refused
+from node.hospital.services import Services
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.signers import load_speaker
+from node.ledger.contracts.treatment import TREATMENT_GROUND, load_treatment
+from node.ledger.views.rendering import show_id
+from node.ledger.views.treatment import list_treatments, show_treatment
+from node.servers.api import authorization
+from node.servers.api.authorization import viewer_of
+from node.servers.api.responses import ProblemError, QueryDid, decode_json, hint_of, person
+from node.servers.api.routes import (
+    JSON,
+    Reveals,
+    Scopes,
+    filtered,
+    route,
+)
+
+LIFETIME_S = 60
+_STATUS = {"refused": 403, "not_found": 404, "not_committed": 504, "unreachable": 503}
+T = TypeVar("T")
+
+
+class Treatments:
+    """The routes about declared treatments."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._member = services.custodian.member
+
+    @property
+    def _now_s(self) -> int:
+        # Blocks may be a moment behind this machine's clock, and a treatment that starts now must permit the next read.
+        return self._services.ledger.head.header.time_ms // 1000
+
+    @route(
+        operations.TREATMENTS.name,
+        reveals=Reveals.CONSENTS,
+        people=authorization.patient_or_delegates,
+        programs=Scopes(named="__declare-treatments"),
+        view=filtered("patient"),
+    )
+    async def treatments(self, request: Request, patient: QueryDid) -> answers.Treatments:
+        """A patient's treatments that permit reads now or later. `is_ground` says whether the network has this rule.
+
+        Another hospital's staff and programs see only its own, and no exclusion.
+        """
+        state, viewer = self._services.ledger.state, viewer_of(request)
+        shown = list_treatments(state, self._patient(patient), self._now_s, viewer.member if viewer else None)
+        return answers.Treatments(is_ground=TREATMENT_GROUND.get(state) is not None, treatments=shown)
+
+    @route(
+        DECLARE_TREATMENT.name,
+        reveals=Reveals.CONSENTS,
+        programs=Scopes(named="__declare-treatments"),
+        view=filtered("patient"),
+        body=JSON.of(TreatmentToDeclare),
+    )
+    async def declare(self, request: Request) -> answers.TreatmentDeclaration:
+        """Declare that this member treats a patient, or change the end. The same request again changes nothing.
+
+        The body has `patient`, `reason`, `end` and optionally `start`: times with a zone, or days in UTC.
+        """
+        wanted = await _read_json(request, TreatmentToDeclare)
+        patient, now_s = self._patient(wanted.patient), self._now_s
+        before = load_treatment(self._services.ledger.state, patient, self._member, now_s)
+        start_s = min(now_s, before.start_s) if before else now_s
+        if wanted.start is not None:
+            start_s = _seconds(wanted.start, "start")
+        call = DeclareTreatment(patient, start_s, _seconds(wanted.end, "end"), wanted.reason)
+        sent = await self._commit(call, unchanged="treatment.same")
+        shown = asdict(show_treatment(patient, self._member, call, self._now_s))
+        return answers.TreatmentDeclaration(**shown, changed=bool(sent), transaction=sent)
+
+    @route(
+        END_TREATMENT.name,
+        reveals=Reveals.CONSENTS,
+        programs=Scopes(named="__declare-treatments"),
+        body=JSON.of(TreatmentToEnd),
+    )
+    async def end(self, request: Request) -> answers.TreatmentEnd:
+        """End this member's treatment of a patient now. The body has `patient`. Without one, nothing changes."""
+        patient = self._patient((await _read_json(request, TreatmentToEnd)).patient)
+        sent = await self._commit(EndTreatment(patient), unchanged="treatment.not_found")
+        return answers.TreatmentEnd(
+            patient=show_id("patient", patient), member=self._member, changed=bool(sent), transaction=sent
+        )
+
+    def _patient(self, text: str) -> bytes:
+        key = person(text, "patient")
+        speaker = load_speaker(self._services.ledger.state, key)
+        return key if speaker is None else speaker[0]
+
+    async def _commit(self, call: Value, unchanged: str) -> str | None:
+        """Commit a call, and return its id. None after the refusal ``unchanged``: the ledger already says this."""
+        services = self._services
+        if version_in_force(services.ledger.state) < 3:
+            raise _refused("treatment.no_ground", REFUSALS["treatment.no_ground"].words)
+        not_after_s = max(self._now_s, services.wall_ms() // 1000) + LIFETIME_S
+        _, envelope = services.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
+        (sent,) = await services.submit((envelope,))
+        if not isinstance(sent, bytes):
+            raise _refused(sent.code, sent.detail)
+        refusal = await why_refused(services.ledger, services.commits, sent)
+        if refusal and refusal[0] != unchanged:
+            raise _refused(*refusal)
+        return None if refusal else sent.hex()
+
+
+def _refused(code: str, detail: str) -> ProblemError:
+    kind = REFUSALS[code].kind if code in REFUSALS else "error"
+    return ProblemError(_STATUS.get(kind, 400), code, detail, hint=hint_of(code))
+
+
+async def _read_json(request: Request, form: type[T]) -> T:
+    return decode_json((await request.body()).removeprefix(BOM_UTF8), form)
+
+
+def _seconds(text: str, field: str) -> int:
+    """Read a time with its zone, or a day. As an ``end``, a day includes its last second."""
+    try:
+        moment = datetime.fromisoformat(text.strip().upper())
+        if len(text.strip()) <= len("2027-03-01"):
+            last = timedelta(days=1, seconds=-1) if field == "end" else timedelta()
+            moment = datetime.combine(moment.date(), time(), UTC) + last
+        if moment.tzinfo is not None and moment.timestamp() >= 0:
+            return int(moment.timestamp())
+    except (ValueError, OverflowError):
+        pass
+    detail = "write a day such as 2027-03-01, or a time with its zone such as 2027-03-01T14:00:00+01:00"
+    raise ProblemError(400, "request.invalid", detail, field=field)

@@ -1,0 +1,187 @@
+"""The routes about patients without a key: their registration, their objections, and the desk's checks of identity."""
+
+from typing import Annotated
+
+import msgspec
+from fastapi import Request
+
+from caretrace.answers.patient_names import (
+    FileRegistration,
+    IdentityCheckNote,
+    NewIdentityCheck,
+    ObjectionNote,
+    ObjectionNotes,
+    ObjectionStatus,
+    PatientFile,
+)
+from caretrace.keys.did import encode_did
+from caretrace.operations import patient_names as operations
+from caretrace.operations.operation import ShortText
+from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
+from node.formats.fhir.patient_matching import demographics_of, one_line
+from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_index import Cause
+from node.hospital.people.protections import marks_of_delivery
+from node.hospital.people.unclaimed import IdentityCheck, RegistrationError
+from node.hospital.services import Services
+from node.ledger.contracts.entries import all_names
+from node.ledger.contracts.people import CLAIMS, concerned_members
+from node.ledger.contracts.signers import is_unclaimed
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api.patient_index import cause_of, known_patient
+from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_of, person, read_body
+from node.servers.api.routes import DESK, JSON, OFFICER, OWN_FILES, Reveals, Scopes, route
+
+
+class FileToRegister(msgspec.Struct, forbid_unknown_fields=True):
+    """A patient's numbers. Without Patient resources in ``people``, the name is the one that is stored with them."""
+
+    numbers: Annotated[tuple[ShortText, ...], msgspec.Meta(min_length=1, max_length=64)]
+    people: tuple[FhirPatient, ...] = ()
+
+
+class UnclaimedFiles:
+    """The routes that register patients without a key, and prepare the claim of such a file."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._registrar = services.registrar
+        self._names = services.patient_search.names
+
+    @route(
+        operations.REGISTER_FILE.name,
+        reveals=Reveals.IDENTITY,
+        programs=Scopes("cu", "Patient"),
+        offices=[DESK],
+        view=OWN_FILES,
+        body=JSON.of(FileToRegister),
+    )
+    async def register(self, request: Request) -> FileRegistration:
+        """Return the DID of the patient with these ``numbers``. If there is none, register the patient without a key.
+
+        ``people`` are the patient's Patient resources. Leave them out if the hospital knows the name.
+        """
+        wish = await read_body(request, FileToRegister)
+        numbers = [await self._whole(each) for each in wish.numbers]
+        known = await in_thread(lambda: next(filter(None, map(self._names.by_number, numbers)), None))
+        stated = known.person if known and not wish.people else demographics_of(wish.people)
+        own = self._services.patient_numbers.identifying(numbers)
+        await self._registrar.protections.learn(own, marks_of_delivery(wish.people))
+        try:
+            did, is_new = await self._registrar.register(numbers, stated)
+        except RegistrationError as error:
+            status = 503 if error.is_passing else 409
+            raise ProblemError(status, error.code, str(error), hint=hint_of(error.code)) from None
+        unclaimed = is_unclaimed(self._services.ledger.state, did)
+        return FileRegistration(patient=encode_did(did), new=is_new, unclaimed=unclaimed)
+
+    @route(operations.PATIENT_FILE.name, reveals=Reveals.IDENTITY, offices=[DESK, OFFICER], view=OWN_FILES)
+    async def file(self, patient: PatientDid) -> PatientFile:
+        """Whether a file is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
+
+        An unclaimed file has its patient's name, birth date and number, to compare with the person who claims it.
+        """
+        did, state = known_patient(self._services, patient), self._services.ledger.state
+        unclaimed, own = is_unclaimed(state, did), {*all_names(self._services.custodian.member, state)}
+        known = await in_thread(self._names.by_did, did) if unclaimed else None
+        checks = [
+            IdentityCheckNote(
+                key=encode_did(each.key),
+                evidence=each.evidence,
+                by=each.cause.by,
+                time=show_time_ms(each.cause.time_ms),
+            )
+            for each in await in_thread(self._registrar.checks.of, did)
+        ]
+        obstacle = self._registrar.obstacle()
+        return PatientFile(
+            patient=patient,
+            unclaimed=unclaimed,
+            name=(known.person.name or None) if known else None,
+            birth_date=(known.person.birth_date or None) if known else None,
+            number=known.number if known else None,
+            claimed_height=CLAIMS.get(state, did),
+            second_member_needed=unclaimed and not concerned_members(state, did) <= own,
+            objected=await self._registrar.has_objected(did),
+            private_from_age=self._services.guardian_limits.topics_age,
+            checks=checks,
+            pages=self._services.mailer.pages or None,
+            no_new_files=obstacle.code if obstacle else None,
+        )
+
+    @route(
+        operations.NOTE_CHECK.name,
+        reveals=Reveals.NOTHING,
+        offices=[DESK],
+        view=OWN_FILES,
+        body=JSON.of(CheckedIdentity),
+    )
+    async def check(self, request: Request) -> NewIdentityCheck:
+        """Note who has checked that a ``key`` is that of an unclaimed ``patient``, or of their guardian, and by what.
+
+        For one hour, the member then signs the claim or the appointment with this key.
+        """
+        stated = await read_body(request, CheckedIdentity)
+        did, key = known_patient(self._services, stated.patient), person(stated.key, "key")
+        if not is_unclaimed(self._services.ledger.state, did):
+            hint = "a lost key needs caretrace patient recover, and a guardian needs a second hospital"
+            raise ProblemError(409, "claim.has_key", "this patient has a key", field="patient", hint=hint)
+        check = IdentityCheck(key, stated.evidence, self._cause(request, stated.by))
+        await in_thread(self._registrar.checks.add, did, check)
+        return NewIdentityCheck(patient=stated.patient, by=check.cause.by, time=show_time_ms(check.cause.time_ms))
+
+    @route(
+        operations.CHANGE_OBJECTION.name,
+        reveals=Reveals.IDENTITY,
+        offices=[DESK],
+        view=OWN_FILES,
+        body=JSON.of(ObjectionChange),
+    )
+    async def object(self, request: Request) -> ObjectionStatus:
+        """Note that the patient with a ``number`` wants no file without a key; ``withdraw`` ends that.
+
+        The answer names the ``patient`` if there is a file already, and says whether it is ``unclaimed``.
+        The other members keep the objection in encrypted form, so that a restored backup gets it back.
+        """
+        wish, objections = await read_body(request, ObjectionChange), self._registrar.objections
+        number, cause = await self._whole(wish.number), self._cause(request, wish.by)
+        known = await in_thread(self._names.by_number, number)
+        numbers = known.numbers if known and wish.withdraw else [number]
+        if wish.withdraw and not await in_thread(objections.find, numbers):
+            raise ProblemError(404, "objection.not_found", "no objection is noted for this number", field="number")
+        kept_by = await self._services.forgetting.note_objection(numbers, cause.by, is_withdrawn=wish.withdraw)
+        request.scope["change"] = "withdraw-objection" if wish.withdraw else ""
+        did = known.did if known else None
+        return ObjectionStatus(
+            number=number,
+            objected=not wish.withdraw,
+            known=known is not None,
+            patient=encode_did(did) if did else None,
+            unclaimed=did is not None and is_unclaimed(self._services.ledger.state, did),
+            closed=did is not None and await self._registrar.has_objected(did),
+            kept_by=kept_by,
+        )
+
+    @route(operations.OBJECTIONS.name, reveals=Reveals.IDENTITY)
+    async def objections(self) -> ObjectionNotes:
+        """The numbers of the patients who want no file without a key, the newest first."""
+        found = await in_thread(self._registrar.objections.all, reads_only=True)
+        return ObjectionNotes(
+            objections=[
+                ObjectionNote(number=each.number, by=each.cause.by, time=show_time_ms(each.cause.time_ms))
+                for each in found
+            ]
+        )
+
+    async def _whole(self, typed: str) -> str:
+        if not one_line(typed).rpartition("|")[2]:
+            raise ProblemError(400, "request.invalid", "give the hospital's number of the patient", field="number")
+        return await in_thread(self._names.whole_number, one_line(typed))
+
+    def _cause(self, request: Request, by: str) -> Cause:
+        cause = cause_of(self._services, request, one_line(by), "")
+        if not cause.by:
+            raise ProblemError(400, "request.invalid", "say who you are", field="by")
+        name = getattr(request.scope.get("login"), "name", "")
+        return msgspec.structs.replace(cause, by=f"{name} ({cause.by})") if name else cause

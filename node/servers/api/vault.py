@@ -1,0 +1,47 @@
+"""The routes for records that the node has accepted, and that the ledger has refused much later."""
+
+from caretrace.answers.record import RefusedRegistration, RefusedRegistrations
+from caretrace.keys.did import encode_did
+from caretrace.operations import record as operations
+from caretrace.protocol.ids import IdKind
+from node.hospital.records.registrations import Registration
+from node.hospital.services import Services
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api.responses import words_of
+from node.servers.api.routes import Reveals, route
+
+
+class RefusedRecords:
+    """Lists them, and has them registered again or destroyed. Each answer lists those that are left."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._registrations = services.deposits.registrations
+
+    @route(operations.REFUSED_REGISTRATIONS.name, reveals=Reveals.RECORDS)
+    async def refused_records(self) -> RefusedRegistrations:
+        """Accepted records that the ledger has refused after their sender had stopped waiting."""
+        shown = [self._show(record, owed) for owed in self._registrations.refused() for record in owed.records]
+        return RefusedRegistrations(records=shown)
+
+    @route(operations.RETRY_REFUSED.name, reveals=Reveals.RECORDS)
+    async def retry_refused_records(self) -> RefusedRegistrations:
+        """Sign their registrations again. Those that the ledger refuses again come back into the list."""
+        await self._registrations.retry_refused()
+        return await self.refused_records()
+
+    @route(operations.DISCARD_REFUSED.name, reveals=Reveals.RECORDS)
+    async def discard_refused_records(self) -> RefusedRegistrations:
+        """Destroy them now, instead of after 30 days."""
+        await self._registrations.discard_refused()
+        return await self.refused_records()
+
+    def _show(self, record: bytes, owed: Registration) -> RefusedRegistration:
+        patient = self._registrations.patient_of(owed)
+        return RefusedRegistration(
+            record=IdKind.RECORD.id(record),
+            patient=encode_did(patient) if patient else None,
+            accepted=show_time_ms(owed.accepted_ms),
+            code=owed.refusal,
+            why=words_of(owed.refusal),
+        )

@@ -1,0 +1,592 @@
+"""Reads a patient's records for callers who may read them. It stores nothing.
+
+The FHIR operations at the end, such as ``$break-the-glass``, get a caller the right to read. Those for emergencies and
+treatments are here too, because callers use them when a read or a search is refused.
+"""
+
+import logging
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+import trio
+from starlette.responses import Response
+
+from caretrace.keys.encryption import BlobError, decrypt_stream
+from caretrace.protocol.access import READS_MAX
+from node.formats.analysis.unsearchable import ALL_KINDS, unsearched_kinds
+from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.file_formats import is_markup, resource_in
+from node.formats.fhir.search import DOCUMENT
+from node.formats.fhir.xml_resources import json_of_xml
+from node.hospital.member.batching import Batcher, all_at_once
+from node.hospital.sso.schemas import (
+    CANDIDATES,
+    CANDIDATES_MAX,
+    CONTENT,
+    EMERGENCIES,
+    PERMITS,
+    READINGS,
+    RECEIVED,
+    VOUCHES,
+    Accesses,
+    Agreement,
+    CandidateRequest,
+    Candidates,
+    Emergency,
+    EmergencyRequest,
+    Permit,
+    PermitRequest,
+    Permits,
+    ReadingRequest,
+    Readings,
+    ReadRecord,
+    RefusedRead,
+    VouchRequest,
+)
+from node.ledger.views.rendering import show_time_s
+from node.servers.api.responses import FHIR_MEDIA_TYPE, OCTETS, ProblemError
+from node.servers.gateway.capabilities import RECORD_TYPES, subject_of
+from node.servers.gateway.large_records import LargeRecord, Pieces, length_of, streamed
+from node.servers.gateway.medicines import lacks_medicine, medicine_records, with_medicine
+from node.servers.gateway.people import Patient, find_patient
+from node.servers.gateway.requests import (
+    FhirRequest,
+    Json,
+    References,
+    Resource,
+    objects_in,
+    read_resource,
+    reply,
+    untyped_records,
+    version_headers,
+    with_thread,
+    write_json,
+)
+
+log = logging.getLogger("caretrace.gateway")
+
+
+# --- The ledger's entries ---------------------------------------------------------------------------------------------
+
+NO_CONSENT = "the patient has not let you read this"
+
+
+class Record(msgspec.Struct, frozen=True, kw_only=True):
+    """The ledger's entry for a record, as the node shows it."""
+
+    record: str
+    patient: str
+    custodian: str
+    categories: tuple[str, ...]
+    time: str
+    newest: str
+    servable: bool
+    version: int = 1
+    versions: tuple[str, ...] = ()
+    amends: str | None = None
+    entered_in_error: bool = False
+    erasure: str | None = None
+    years: tuple[int | None, int | None] | None = None
+
+
+async def find_record(asked: FhirRequest, record: str) -> Record:
+    """Return the ledger's entry for a record that the caller may read.
+
+    Raises:
+        ProblemError: there is no such record, or the caller may not read it. This leaves no trace on the ledger.
+    """
+    with _refused_as(asked, "http.not_yours" if asked.kind == DOCUMENT else "consent.denied"):
+        return await asked.get(f"/v1/records/{quote(record, safe='')}", Record)
+
+
+async def find_candidates(asked: FhirRequest, request: CandidateRequest) -> Candidates:
+    """Return the next records of a patient that the caller may read, and that may match a search.
+
+    Raises:
+        ProblemError: the caller may read nothing of this patient. This leaves no trace on the ledger.
+    """
+    with _refused_as(asked, "http.not_yours"):
+        return await asked.post(CANDIDATES, Candidates, request)
+
+
+@contextmanager
+def _refused_as(asked: FhirRequest, code: str) -> Iterator[None]:
+    """Replace the node's general refusal by one that tells the clinician what to do."""
+    try:
+        yield
+    except ProblemError as problem:
+        if problem.code != "http.not_yours":
+            raise
+        raise no_consent(asked, code) from None
+
+
+def no_consent(asked: FhirRequest, code: str, detail: str = NO_CONSENT) -> ProblemError:
+    """Return the refusal for a clinician whom no consent permits something."""
+    return ProblemError(403, code, detail, hint=_how_to_ask(asked))
+
+
+def _how_to_ask(asked: FhirRequest) -> str:
+    """Tell clinicians what they can do if they may not read a record."""
+    return (
+        f"ask the patient: POST {asked.base}/Consent prepares a consent that they can sign. "
+        f"If their life or health is in danger: POST {asked.base}/Patient/ID/$break-the-glass"
+    )
+
+
+# --- Reading ----------------------------------------------------------------------------------------------------------
+# A read requests a permit, fetches the ciphertext and its key, and decrypts the content. Each read asks the node again,
+# even for the same record, because the custodian checks the permit each time.
+
+PURPOSE_HEADER = "x-purpose-of-use"
+EMERGENCY = {"system": "http://terminology.hl7.org/CodeSystem/v3-ActReason", "code": "ETREAT"}
+AT_ONCE = 2
+"""How many groups of one person's reads may run at once."""
+GROUPS_AT_ONCE = 4
+"""So many groups of a search share their blocks, and their round trips to the custodian. A page has no more."""
+# The first bytes of other file types that hospitals store.
+_BEGINNINGS = {
+    b"%PDF-": "application/pdf",
+    b"\x89PNG\r\n": "image/png",
+    b"\xff\xd8\xff": "image/jpeg",
+    b"II*\x00": "image/tiff",
+    b"MM\x00*": "image/tiff",
+    b"{\\rtf": "application/rtf",
+}
+
+_MEDIA_TYPE = re.compile(r"[\w.+-]{1,64}/[\w.+-]{1,64}(; ?charset=[\w-]{1,32})?", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True)
+class Content:
+    """The content of a record, with the node's data about the record and its patient.
+
+    If it is ``large``, ``data`` is only its outline.
+    """
+
+    data: bytes
+    record: ReadRecord
+    patient: Patient
+    large: LargeRecord | None = None
+
+
+@dataclass(slots=True)
+class OpenedRecords:
+    """What came of opening records for a search, each by its id.
+
+    Attributes:
+        resources: those of the requested type.
+        problems: why others stay closed.
+        unsearched: records of another type that may hold facts of the requested one.
+        unnamed: prescriptions whose medicine is unknown.
+    """
+
+    resources: dict[str, Resource] = field(default_factory=dict)
+    problems: dict[str, ProblemError] = field(default_factory=dict)
+    unsearched: set[str] = field(default_factory=set)
+    unnamed: set[str] = field(default_factory=set)
+
+
+class Reading:
+    """Reads records for the gateway's clients."""
+
+    def __init__(self) -> None:
+        """Combine the reads that one person sends at the same time."""
+        self._readings = Batcher[str, tuple[ReadRecord, Patient] | RefusedRead](AT_ONCE)
+
+    async def content(self, asked: FhirRequest, *, newest: bool = False) -> Content:
+        """Return the content of the requested record, or of its newest version.
+
+        Raises:
+            ProblemError: the caller may not read it, or its custodian cannot be reached.
+        """
+        purpose = asked.headers.get(PURPOSE_HEADER, "")
+
+        async def send(records: Sequence[str]) -> Mapping[str, tuple[ReadRecord, Patient] | RefusedRead]:
+            request = ReadingRequest(records=tuple(records), purpose=purpose, newest=newest)
+            found = await asked.post(READINGS, Readings, request, confirm="true")
+            read = {each.permit.record: (each, _patient_in(each, found)) for each in found.read}
+            refused = {each.record: each for each in found.refused}
+            return {**{record: read[version] for record, version in found.versions.items()}, **refused}
+
+        found = await self._readings.ask((asked.token, purpose, newest), asked.id, send)
+        if isinstance(found, RefusedRead):
+            raise denied(asked, found)
+        content = await _opened(asked, *found)
+        await _confirm(asked, [content.record])
+        return content
+
+    async def resources(
+        self, asked: FhirRequest, patient: Patient, records: Sequence[str], *, are_counted: bool
+    ) -> OpenedRecords:
+        """Open records of one patient for a search. If a consent limits their reads, the first ones get them."""
+        opened, stored = OpenedRecords(), list[tuple[Resource, ReadRecord]]()
+
+        async def take(record: str, content: Content) -> None:
+            resource = await _resource_in(asked, content)
+            if resource.get("resourceType") == asked.kind:
+                stored.append((resource, content.record))
+            elif asked.kind != DOCUMENT and asked.kind in await trio.to_thread.run_sync(_unsearched, content):
+                opened.unsearched.add(record)
+
+        opened.problems = await self._open_all(
+            asked, patient, records, take, at_once=1 if are_counted else GROUPS_AT_ONCE
+        )
+        resources = await self._with_medicines(asked, patient, [resource for resource, _ in stored])
+        kinds = await _kinds_referred_to(asked, patient, resources)
+        for resource, (_, record) in zip(resources, stored, strict=True):
+            opened.resources[record.permit.record] = _shown(asked, resource, record, patient, kinds)
+            opened.unnamed |= {record.permit.record} if lacks_medicine(resource) else set()
+        return opened
+
+    async def _open_all(
+        self,
+        asked: FhirRequest,
+        patient: Patient,
+        records: Sequence[str],
+        take: Callable[[str, Content], Awaitable[None]],
+        *,
+        newest: bool = False,
+        at_once: int = 1,
+    ) -> dict[str, ProblemError]:
+        """Give the content of each record to ``take``, and return why others stay closed."""
+        problems, purpose = dict[str, ProblemError](), asked.headers.get(PURPOSE_HEADER, "")
+        request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
+        groups = [request(records=tuple(records[at : at + READS_MAX])) for at in range(0, len(records), READS_MAX)]
+        opening = trio.Lock()
+
+        async def open_group(group: ReadingRequest) -> None:
+            found = await asked.post(READINGS, Readings, group, confirm="true")
+            # One group at a time, because each may have a large record.
+            async with opening:
+                await take_all(found)
+
+        async def take_all(found: Readings) -> None:
+            problems.update({each.record: denied(asked, each) for each in found.refused})
+            read, received = {each.permit.record: each for each in found.read}, list[ReadRecord]()
+            for record, version in found.versions.items():
+                try:
+                    content = await _opened(asked, read[version], patient)
+                    received.append(content.record)
+                    await take(record, content)
+                except ProblemError as problem:
+                    problems[record] = problem
+            await _confirm(asked, received)
+
+        for first in range(0, len(groups), at_once):
+            await all_at_once([partial(open_group, each) for each in groups[first : first + at_once]])
+        return problems
+
+    async def _with_medicines(
+        self, asked: FhirRequest, patient: Patient, resources: Sequence[Resource]
+    ) -> list[Resource]:
+        """Put Medications that are records of their own into resources. One that stays closed stays a reference."""
+        medicines = dict[str, Resource]()
+
+        async def take(record: str, content: Content) -> None:
+            found = await _resource_in(asked, content)
+            if found.get("resourceType") == "Medication" and content.record.patient == patient.patient:
+                medicines[record] = found
+
+        await self._open_all(asked, patient, medicine_records(resources), take, newest=True)
+        return [with_medicine(each, medicines) for each in resources]
+
+    async def binary(self, asked: FhirRequest) -> Response:
+        """Return the content as it was stored, or as a Binary resource if the client asks for JSON."""
+        content = await self.content(asked)
+        document, media_type = await _document_of(asked, content)
+        if "json" in (asked.search.get("_format") or asked.headers.get("accept", "")):
+            resource: Resource = {"resourceType": "Binary", "id": asked.id, "contentType": media_type}
+            if content.record.permit.case:
+                resource["meta"] = {"security": [EMERGENCY]}
+            data = b64encode(document).decode() if isinstance(document, bytes) else asked.large.as_base64(document[0])
+            return reply(resource | {"data": data})
+        headers = {
+            "cache-control": "no-store",
+            # Attack: a record contains a web page, whose script would run with the rights of the EHR's own pages.
+            "content-disposition": "attachment",
+            "x-content-type-options": "nosniff",
+        }
+        if isinstance(document, bytes):
+            return Response(document, 200, headers, media_type)
+        return streamed(*document, dict(Response(None, 200, headers, media_type).headers))
+
+    async def resource(self, asked: FhirRequest) -> Response:
+        """Return a version of a resource, or else the newest: reports still refer to the first version."""
+        name = asked.id if asked.version is None else (await find_to_read(asked)).record
+        content = await self.content(replace(asked, id=name), newest=asked.version is None)
+        found = await _resource_in(asked, content)
+        if found.get("resourceType") != asked.kind:
+            name = content.record.permit.record
+            detail = f"the record is {_a(found.get('resourceType'))}; its content is at Binary/{name}"
+            raise ProblemError(404, "record.other_type", detail)
+        (found,) = await self._with_medicines(asked, content.patient, [found])
+        kinds = await _kinds_referred_to(asked, content.patient, [found])
+        return version_reply(_shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id})
+
+
+def version_reply(resource: Resource) -> Response:
+    """Return a resource, with its version and time in the headers too."""
+    return reply(resource, 200, version_headers(resource["meta"]))
+
+
+async def _resource_in(asked: FhirRequest, content: Content) -> Resource:
+    """Return the resource in a record; empty if it has none. A letter's document is replaced by a link to it."""
+    found = await with_thread(content.data, _stored_resource, content.data)
+    if attachment := _only_attachment(found):
+        del attachment["data"]
+        attachment["url"] = f"{asked.base}/Binary/{content.record.permit.record}"
+    if content.large:
+        content.large.close_unless_in(write_json(found))
+    return found
+
+
+def _stored_resource(content: bytes) -> Resource:
+    """Return the resource that a content is, in JSON or in XML; empty if it is none."""
+    try:
+        return read_resource(write_json(json_of_xml(content) or {}) if is_markup(content) else content)
+    except ProblemError:
+        return {}
+
+
+def _unsearched(content: Content) -> frozenset[str]:
+    """Return the types that a content may hold, also its own. A custodian that could not tell has offered it."""
+    if content.large:
+        return ALL_KINDS
+    try:
+        resource = resource_in(content.data)
+    except FhirError:
+        return ALL_KINDS
+    return unsearched_kinds(resource, ()) | {str((resource or {}).get("resourceType"))}
+
+
+async def _kinds_referred_to(asked: FhirRequest, patient: Patient, resources: Sequence[Resource]) -> dict[str, str]:
+    """Return the FHIR types of the records that resources refer to, as far as the caller may read these."""
+    records, kinds = tuple(dict.fromkeys(untyped_records(list(resources)))), dict[str, str]()
+    for first in range(0, len(records), CANDIDATES_MAX):
+        some = records[first : first + CANDIDATES_MAX]
+        found = await find_candidates(asked, CandidateRequest(patient=patient.patient, kind=DOCUMENT, records=some))
+        kinds |= {each.record: each.kind for each in found.sorted if each.kind in RECORD_TYPES}
+    return kinds
+
+
+def _shown(
+    asked: FhirRequest, stored: Resource, record: ReadRecord, patient: Patient, kinds: Mapping[str, str]
+) -> Resource:
+    """Return a stored resource as this server shows it: with its ids, versions, patient and references."""
+    meta: Json = {**next(iter(objects_in(stored, "meta")), {}), "versionId": str(record.version)}
+    meta["lastUpdated"] = record.time
+    if record.permit.case:
+        meta["security"] = [*objects_in(meta, "security"), EMERGENCY]
+    subject = subject_of(asked.kind)
+    called = {str(each["reference"]): patient.reference for each in objects_in(stored, subject) if "reference" in each}
+    references = References("" if record.custodian == asked.about.member else record.custodian, kinds, called)
+    return {**references.rewritten(stored), "id": record.permit.record, "meta": meta, subject: patient.reference}
+
+
+async def request_permits(asked: FhirRequest, records: Sequence[str], purpose: str) -> dict[str, Permit | RefusedRead]:
+    """Ask the ledger for permits to read records of one patient. Its decisions appear in the patient's trail."""
+    decided = await asked.post(PERMITS, Permits, PermitRequest(records=tuple(records), purpose=purpose))
+    found: dict[str, Permit | RefusedRead] = {each.record: each for each in decided.permits}
+    return found | {each.record: each for each in decided.refused}
+
+
+async def find_to_read(asked: FhirRequest) -> Record:
+    """Return the ledger's entry for the record, or the version, that a read names.
+
+    Raises:
+        ProblemError: there is no such record, or the caller may not read it. The patient's trail shows a refusal.
+    """
+    found, version = await _find_or_trace(asked, asked.id), asked.version
+    if version in (None, found.version):
+        return found
+    if not version or version > len(found.versions):
+        raise ProblemError(404, "record.not_found", f"the record has the versions 1 to {len(found.versions)}")
+    return await _find_or_trace(asked, found.versions[version - 1])
+
+
+async def _find_or_trace(asked: FhirRequest, record: str) -> Record:
+    try:
+        return await find_record(asked, record)
+    except ProblemError as problem:
+        if problem.code in ("consent.denied", "http.not_yours"):
+            with suppress(ProblemError):  # The caller gets the first refusal, even if this request fails.
+                await request_permits(asked, [record], asked.headers.get(PURPOSE_HEADER, ""))
+        raise
+
+
+def denied(asked: FhirRequest, refused: RefusedRead) -> ProblemError:
+    """Convert a refusal of the ledger into the problem that the client gets."""
+    hint = _how_to_ask(asked) if refused.code == "consent.denied" else refused.hint
+    detail, wait_s = refused.detail or NO_CONSENT, refused.retry_after_s
+    return ProblemError(refused.status, refused.code, detail, hint=hint, retry_after_s=wait_s)
+
+
+def _patient_in(read: ReadRecord, found: Readings) -> Patient:
+    return Patient(read.patient, found.patients.get(read.patient, ""))
+
+
+async def _opened(asked: FhirRequest, read: ReadRecord, patient: Patient) -> Content:
+    permit = read.permit
+    key, commitment = bytes.fromhex(read.key), bytes.fromhex(permit.commitment)
+    try:
+        if read.content is None:
+            fetch = partial(asked.fetch, CONTENT.format(access=quote(permit.access, safe="")))
+            found = await asked.large.open(key, commitment, fetch)
+        else:
+            found = await with_thread(read.content, _decrypt, key, read.content, commitment)
+    except BlobError as error:
+        raise ProblemError(502, error.code, str(error)) from None
+    # The trail shows one read for each login and permit. This log shows every read, with its client.
+    client, token = asked.who.client or "a client without client_id", asked.who.token_id
+    log.info("%s read under %s by %s, token %s", permit.record, permit.access, client, token)
+    return Content(found, read, patient) if isinstance(found, bytes) else Content(found.outline, read, patient, found)
+
+
+def _decrypt(key: bytes, sealed: bytes, commitment: bytes) -> bytes:
+    return b"".join(decrypt_stream(key, (sealed,), commitment))
+
+
+async def _confirm(asked: FhirRequest, received: Sequence[ReadRecord]) -> None:
+    """Tell the node which records have come intact, unless it has checked that itself. It tells the ledger."""
+    accesses = tuple(each.permit.access for each in received if each.permit.is_new and not each.is_confirmed)
+    try:
+        if accesses:
+            await asked.post(RECEIVED, Json, Accesses(accesses=accesses), wait="false")
+    except ProblemError as problem:
+        # The trail has the read, so the clinician gets the record all the same.
+        log.warning("the ledger was not told that a record has come: %s", problem)
+
+
+async def _document_of(asked: FhirRequest, content: Content) -> tuple[bytes | tuple[Pieces, int], str]:
+    """Like ``document_in``. Of a large document, return the pieces and the length."""
+    if content.large is None:
+        return await with_thread(content.data, document_in, content.data)
+    if attachment := _only_attachment(await with_thread(content.data, _stored_resource, content.data)):
+        with suppress(ValueError):
+            if pieces := asked.large.attachment(attachment["data"]):
+                return (pieces, await length_of(pieces)), _media_type_of(attachment)
+            return b64decode(attachment["data"]), _media_type_of(attachment)
+    media_type = FHIR_MEDIA_TYPE if attachment else (await with_thread(content.data, document_in, content.data))[1]
+    return (content.large.pieces, content.large.size_bytes), media_type
+
+
+def document_in(content: bytes) -> tuple[bytes, str]:
+    """Return the document in a record, such as the letter in a DocumentReference, and its media type."""
+    for beginning, media_type in _BEGINNINGS.items():
+        if content.startswith(beginning):
+            return content, media_type
+    resource = _stored_resource(content)
+    if attachment := _only_attachment(resource):
+        with suppress(ValueError):  # If it is not base64, the whole resource is returned.
+            return b64decode(attachment["data"]), _media_type_of(attachment)
+    return content, FHIR_MEDIA_TYPE if resource and not is_markup(content) else OCTETS
+
+
+def _media_type_of(attachment: Json) -> str:
+    stated = str(attachment.get("contentType"))
+    return stated if _MEDIA_TYPE.fullmatch(stated) else OCTETS
+
+
+def _only_attachment(resource: Resource) -> Json | None:
+    """Return the attachment of a DocumentReference that has exactly one, and contains its data."""
+    found = [each for each in values_at(resource, "content.attachment") if isinstance(each, dict)]
+    is_letter = resource.get("resourceType") == DOCUMENT and len(found) == 1 and isinstance(found[0].get("data"), str)
+    return found[0] if is_letter else None
+
+
+def _a(kind: object) -> str:
+    return f"of type {kind}" if kind else "no FHIR resource"
+
+
+# --- Operations -------------------------------------------------------------------------------------------------------
+# They get the right to read: request a permit, open or agree to an emergency, declare a treatment. Each only
+# passes the request to the node, so emergencies and treatments need no files of their own in the gateway.
+
+_OF_REFUSED = ("patient", "practitioner", "actor_name", "actor_role", "member", "hospital", "reason", "why", "time")
+
+
+async def request_access(asked: FhirRequest) -> Response:
+    """Ask the ledger for a permit to read one record. A refusal appears in the patient's trail."""
+    decided = await request_permits(asked, [asked.id], asked.headers.get(PURPOSE_HEADER, ""))
+    found = decided[asked.id]
+    if isinstance(found, RefusedRead):
+        raise denied(asked, found)
+    return reply(_parameters({"access": found.access, "purpose": found.purpose}))
+
+
+async def break_the_glass(asked: FhirRequest) -> Response:
+    """Open an emergency: for some hours, the caller can read the patient's records without a consent."""
+    patient = await _patient(asked)
+    said = _said(asked, "reason", "words")
+    request = EmergencyRequest(patient=patient, reason=said["reason"], words=said["words"])
+    opened = await asked.post(EMERGENCIES, Emergency, request)
+    return reply(_parameters({"case": opened.case}), 201)
+
+
+async def declare_treatment(asked: FhirRequest) -> Response:
+    """Declare or prolong this hospital's treatment of a patient."""
+    body = _said(asked, "reason", "end", optional=("start",)) | {"patient": await _patient(asked)}
+    done = await asked.post("/v1/treatments", Json, body)
+    shown = {name: str(done[name]) for name in ("status", "reason", "start", "end")}
+    return reply(_parameters(shown), 201 if done["changed"] else 200)
+
+
+async def end_treatment(asked: FhirRequest) -> Response:
+    """End this hospital's treatment of a patient, if there is one."""
+    done = await asked.post("/v1/treatments/end", Json, {"patient": await _patient(asked)})
+    return reply(_parameters({"status": "ended" if done["changed"] else "none"}))
+
+
+async def _patient(asked: FhirRequest) -> str:
+    """Return the DID of the Patient in the path."""
+    found = await find_patient(asked, id=asked.id)
+    if found is None:
+        raise ProblemError(404, "patient.unknown", "there is no such Patient here")
+    return found.patient
+
+
+async def refused_emergency(asked: FhirRequest) -> Response:
+    """Show who needs a second hospital for an emergency, about whom, and why."""
+    return reply(_parameters(await _refused(asked)))
+
+
+async def vouch(asked: FhirRequest) -> Response:
+    """Agree to an emergency at another hospital, by the number of its refusal."""
+    refused = await _refused(asked)
+    request = VouchRequest(patient=refused["patient"], practitioner=refused["practitioner"])
+    vouched = await asked.post(VOUCHES, Agreement, request)
+    return reply(_parameters(refused | {"until": show_time_s(vouched.until_s)}), 201)
+
+
+async def _refused(asked: FhirRequest) -> dict[str, str]:
+    # Only letters and digits reach the path. The node says what else is wrong with the number.
+    number = "".join(filter(str.isalnum, _said(asked, "number")["number"])) or "-"
+    found = await asked.get(f"/v1/refused-emergencies/{quote(number[:128])}", Json)
+    return {name: str(found[name]) for name in _OF_REFUSED if found.get(name)}
+
+
+def _said(asked: FhirRequest, *names: str, optional: tuple[str, ...] = ()) -> dict[str, str]:
+    """Return the parameters of an operation. All of ``names`` are required, and unknown ones are refused."""
+    found = dict[str, str]()
+    for each in objects_in(read_resource(asked.body, "Parameters"), "parameter"):
+        values = [value for name, value in each.items() if name.startswith("value")]
+        found[str(each.get("name"))] = values[0].strip() if values and isinstance(values[0], str) else ""
+    known = (*names, *optional)
+    if unknown := sorted(found.keys() - set(known)):
+        raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)}: only {', '.join(known)} are parameters")
+    if missing := [name for name in names if not found.get(name)]:
+        detail = f"{', '.join(missing)} is missing; give {' and '.join(names)} as valueCode or valueString"
+        raise ProblemError(400, "request.invalid", detail, field=missing[0])
+    return found
+
+
+def _parameters(values: dict[str, str]) -> dict[str, Any]:
+    listed = [{"name": name, "valueString": value} for name, value in values.items()]
+    return {"resourceType": "Parameters", "parameter": listed}

@@ -1,0 +1,90 @@
+"""Passes the AuditEvents of the hospital's programs to the node, for the hospital's own access log."""
+
+from http import HTTPStatus
+
+import msgspec
+from starlette.responses import Response
+
+from node.formats.fhir.elements import operation_outcome
+from node.formats.fhir.file_formats import as_utf8
+from node.hospital.access_log.ingest import (
+    EVENTS,
+    Receipt,
+    Refusal,
+    Result,
+    unplaced_text,
+)
+from node.servers.api.responses import ProblemError, words_of
+from node.servers.gateway.requests import FhirRequest, Json, information, reply
+from node.servers.gateway.token_socket import decoded, refusal
+
+_REFUSED = "log.event_refused"
+_WORDS = {
+    "taken": "the event is in the access log",
+    "repeated": "the access log has this event already",
+    "ignored": "the event names no patient, so it is not stored",
+    "unplaced": "the event names data, but its patient was not found, so it is not stored; name the patient in it",
+}
+
+
+class _Resource(msgspec.Struct, rename="camel"):
+    resource_type: str = ""
+
+
+class _Entry(msgspec.Struct):
+    resource: _Resource
+
+
+class _Bundle(msgspec.Struct):
+    entry: list[_Entry]
+
+
+def has_only_events(body: bytes, media_type: str) -> bool:
+    """Tell whether a Bundle is for the access log. No other Bundle may be in XML."""
+    if b"AuditEvent" not in body and b"\0" not in body[:4]:
+        return False
+    if "xml" in media_type.lower():
+        return True
+    try:
+        entries = msgspec.json.decode(as_utf8(body)[0], type=_Bundle).entry
+    except (ValueError, RecursionError):
+        return False  # The handler of other Bundles names the flaw.
+    return {each.resource.resource_type for each in entries} == {"AuditEvent"}
+
+
+async def take_events(asked: FhirRequest) -> Response:
+    """Add one AuditEvent, a Bundle or NDJSON to the access log. Only a transaction is refused as a whole."""
+    if asked.who.is_person:
+        raise ProblemError(403, "token.scope", "only a program with the scope system/AuditEvent.c may send events")
+    answer = await asked.node.send(asked.token, "POST", EVENTS, None, asked.body, "application/octet-stream")
+    if answer.status >= 300:
+        raise refusal(answer)
+    receipt = decoded(answer, Receipt)
+    report, kind = receipt.report, receipt.bundle_type
+    if kind == "batch" or (kind == "transaction" and not report.refused):
+        entries = [{"response": _response(each)} for each in receipt.results]
+        return reply({"resourceType": "Bundle", "type": f"{kind}-response"} | ({"entry": entries} if entries else {}))
+    counts = f"{report.taken} taken, {report.repeated} repeated, {report.ignored} ignored, {report.refused} refused"
+    if report.unplaced:
+        counts += f"; not stored, because their patient was not found: {unplaced_text(report)}"
+    if kind == "transaction":
+        counts = f"{report.refused} refused, so nothing of this transaction is stored"
+    issues = [issue for each in report.refusals for issue in _outcome(each)["issue"]]
+    issues += information("; ".join([f"events: {counts}", *report.doubts]))["issue"]
+    status = 400 if report.refused else 201 if report.taken else 200
+    return reply({"resourceType": "OperationOutcome", "issue": issues}, status)
+
+
+def _response(result: Result | Refusal) -> Json:
+    if isinstance(result, Refusal):
+        status, outcome = HTTPStatus.BAD_REQUEST, _outcome(result)
+    else:
+        status, outcome = HTTPStatus.CREATED if result == "taken" else HTTPStatus.OK, information(_WORDS[result])
+    return {"status": f"{status.value} {status.phrase}", "outcome": outcome}
+
+
+def _outcome(refused: Refusal) -> Json:
+    more = f", and {refused.count - 1} more" if refused.count > 1 else ""
+    detail = f"{refused.first}{more}: {refused.element}: {refused.reason}"
+    element = refused.element if refused.element.startswith("AuditEvent.") else ""
+    return operation_outcome(400, _REFUSED, words_of(_REFUSED), detail, element)

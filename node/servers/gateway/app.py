@@ -1,0 +1,463 @@
+"""The gateway's HTTP interface: declares its routes, admits each request, and passes it to its handler."""
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, closing
+from functools import partial
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import trio
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.types import Message, Receive, Scope, Send
+from typing_extensions import override
+
+from node.formats.fhir.elements import URI_SYSTEM
+from node.hospital.member.batching import Batcher
+from node.hospital.sso.schemas import CONFIGURATION, NAMED_SCOPES, TOKEN, WHO, Configuration, Who
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api import routes
+from node.servers.api.middleware import Entrance, Gate
+from node.servers.api.responses import ProblemError
+from node.servers.api.responses import reply as json_reply
+from node.servers.api.routes import OPTIONAL, Body, DeclarationError, Reveals, Route, RouteTable, route, routes_of
+from node.servers.api.security_log import SecurityLog
+from node.servers.api.server import Limits
+from node.servers.gateway.access import (
+    Reading,
+    break_the_glass,
+    declare_treatment,
+    end_treatment,
+    refused_emergency,
+    request_access,
+    vouch,
+)
+from node.servers.gateway.access_log import has_only_events, take_events
+from node.servers.gateway.capabilities import (
+    OF_EVERY_READ,
+    RECORD_TYPES,
+    SCOPE_LETTERS,
+    SUPPORTED,
+    TRANSACTION,
+    Interaction,
+    NotSupportedError,
+    RequestTarget,
+    capabilities,
+    check_sent,
+    is_offered,
+    wanted_by,
+)
+from node.servers.gateway.consent import Consents, Drafts
+from node.servers.gateway.large_records import LargeRecords
+from node.servers.gateway.people import RecentPatients, create_patient, read_patient, search_patients, update_patient
+from node.servers.gateway.record import store_record, transact
+from node.servers.gateway.requests import FORM, FhirRequest, Search, check_format, read_search, reply
+from node.servers.gateway.searches import RecordSearches
+from node.servers.gateway.staff_pages import StaffPages
+from node.servers.gateway.token_socket import TokenSocket
+from node.servers.gateway.trail import read_event, search_events
+
+log = logging.getLogger("caretrace.gateway")
+
+REFRESH_S = 60
+HOLDERS_S = 30
+"""How long the gateway remembers whose a token is, for requests in which the node checks the token again."""
+REQUESTS_MAX = 512
+BODY_BYTES_MAX = 64 << 20
+_NEW_EVENTS = RequestTarget("AuditEvent", "create")
+
+Handler = Callable[[FhirRequest], Awaitable[Response]]
+
+_RESOURCES = Body("application/fhir+json", BODY_BYTES_MAX)
+_PARAMETERS = OPTIONAL.up_to(1 << 20)
+"""Of an operation, or of a search by POST, which may list a whole value set."""
+_REQUESTS: Mapping[Interaction, str] = {
+    "create": "POST /fhir/{}",
+    "update": "PUT /fhir/{}/{{id}}",
+    "read": "GET /fhir/{}/{{id}}",
+    "vread": "GET /fhir/{}/{{id}}/_history/{{version}}",
+    "search-type": "GET /fhir/{}",
+}
+
+
+def interactions(reading: Reading, consents: Consents) -> dict[Route, Handler]:
+    """Declare the FHIR interactions. ``supported`` has their scopes, and ``{type}`` is any type of record."""
+
+    def fhir(name: str, reveals: Reveals, body: Body = _PARAMETERS) -> Route:
+        return Route(name, reveals=reveals, tokens=True, body=body)
+
+    searches, store = RecordSearches(reading), partial(store_record, RecentPatients())
+    return {
+        fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): transact,
+        fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store,
+        fhir("PUT /fhir/{type}/{id}", Reveals.IDENTITY, _RESOURCES): store,
+        fhir("GET /fhir/{type}", Reveals.CONTENT): searches.search,
+        fhir("GET /fhir/{type}/{id}", Reveals.CONTENT): reading.resource,
+        fhir("GET /fhir/{type}/{id}/_history/{version}", Reveals.CONTENT): reading.resource,
+        fhir("GET /fhir/Binary/{id}", Reveals.CONTENT): reading.binary,
+        fhir("GET /fhir/DocumentReference/{id}", Reveals.CONTENT): searches.read_document,
+        fhir("GET /fhir/DocumentReference/{id}/_history/{version}", Reveals.CONTENT): searches.read_document,
+        fhir("POST /fhir/DocumentReference/{id}/$request-access", Reveals.RECORDS): request_access,
+        fhir("POST /fhir/Patient", Reveals.IDENTITY, _RESOURCES): create_patient,
+        fhir("PUT /fhir/Patient/{id}", Reveals.IDENTITY, _RESOURCES): update_patient,
+        fhir("GET /fhir/Patient", Reveals.IDENTITY): search_patients,
+        fhir("GET /fhir/Patient/{id}", Reveals.IDENTITY): read_patient,
+        fhir("POST /fhir/Patient/{id}/$break-the-glass", Reveals.RECORDS): break_the_glass,
+        fhir("POST /fhir/Patient/{id}/$declare-treatment", Reveals.CONSENTS): declare_treatment,
+        fhir("POST /fhir/Patient/{id}/$end-treatment", Reveals.CONSENTS): end_treatment,
+        fhir("POST /fhir/Patient/$refused-emergency", Reveals.TRAIL): refused_emergency,
+        fhir("POST /fhir/Patient/$vouch", Reveals.TRAIL): vouch,
+        fhir("GET /fhir/Practitioner/{id}", Reveals.STAFF): _read_practitioner,
+        fhir("POST /fhir/Consent", Reveals.CONSENTS, _RESOURCES): consents.create,
+        fhir("GET /fhir/Consent", Reveals.CONSENTS): consents.search,
+        fhir("GET /fhir/Consent/{id}", Reveals.CONSENTS): consents.read,
+        fhir("POST /fhir/AuditEvent", Reveals.NOTHING, _RESOURCES): take_events,
+        fhir("GET /fhir/AuditEvent", Reveals.TRAIL): search_events,
+        fhir("GET /fhir/AuditEvent/{id}", Reveals.TRAIL): read_event,
+    }
+
+
+class Gateway(Entrance):
+    """An ASGI app that answers FHIR R4 requests with data from a node. It is the entrance of its own gate."""
+
+    def __init__(self, node: TokenSocket, consents: Consents, folder: Path, wall_ms: Callable[[], int]) -> None:
+        """Ask ``node`` with each caller's token. Large records pass through ``folder``.
+
+        Raises:
+            DeclarationError: a supported interaction has no declaration.
+        """
+        self._open, self._handlers = dict(routes_of(self)), interactions(Reading(), consents)
+        super().__init__(RouteTable([*self._open, *self._handlers]), SecurityLog("fhir", wall_ms))
+        self._by_name = {each.name: each for each in self.table.routes}
+        self._node = node
+        self._wall_ms = wall_ms
+        self._folder = folder
+        self._who = Batcher[str, Who]()
+        self._holders: dict[str, Who] = {}
+        self._holders_since_ms = 0
+        self._about: tuple[Configuration, int] | None = None
+        self._gate = Gate(self._answer, self, {ProblemError: self._answer_error, Exception: self._answer_error})
+        for kind, supported in SUPPORTED.items():
+            for interaction in supported.interactions:
+                self._route_of(RequestTarget(kind, interaction))
+            for name, operation in supported.operations.items():
+                self._route_of(RequestTarget(kind, "read", "" if operation.is_of_type else "id", name))
+
+    def _route_of(self, wanted: RequestTarget) -> Route:
+        if wanted.kind == TRANSACTION:
+            names = ["POST /fhir"]
+        elif wanted.operation:
+            names = [f"POST /fhir/{wanted.kind}{'/{id}' if wanted.id else ''}/${wanted.operation}"]
+        else:
+            kinds = (wanted.kind, "{type}") if wanted.kind in RECORD_TYPES else (wanted.kind,)
+            names = [_REQUESTS[wanted.interaction].format(kind) for kind in kinds]
+        for name in names:
+            if name in self._by_name:
+                return self._by_name[name]
+        raise DeclarationError(f"{names[0]} has no declaration")
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer one request. Refusals are OperationOutcomes."""
+
+        async def without_body(message: Message) -> None:
+            await send({**message, "body": b""} if "body" in message else message)  # The header keeps its length.
+
+        if scope["type"] == "http":
+            await self._gate(scope, receive, without_body if scope["method"] == "HEAD" else send)
+
+    @override
+    async def find(self, request: Request) -> Route:
+        """Return the declaration of a request. The node's settings say where the server is.
+
+        Raises:
+            ProblemError: the request is not supported.
+        """
+        scope, path = request.scope, request.url.path
+        if path == "/livez":
+            return self._by_name["GET /livez"]
+        scope["about"] = about = await self._configuration()
+        if path == "/readyz":
+            return self._by_name["GET /readyz"]
+        if path == urlsplit(about.token_url).path:
+            if request.method != "POST":
+                raise NotSupportedError(f"{request.method} {path}", ["POST"])
+            return self._by_name["POST /services/token"]
+        for base in sorted((about.fhir_url, about.programs_url), key=len, reverse=True):
+            prefix = urlsplit(base).path.rstrip("/")
+            if f"{path}/".startswith(f"{prefix}/"):
+                scope["base"], parts = base.rstrip("/"), [part for part in path.removeprefix(prefix).split("/") if part]
+                _check_accepted(request, is_document=parts[:1] == ["Binary"])
+                if (found := self._by_name.get(f"GET /fhir/{'/'.join(parts)}")) and found.anybody:
+                    return found
+                scope["wanted"] = wanted_by(request.method, parts)
+                return self._route_of(scope["wanted"])
+        raise ProblemError(404, "http.no_such_path", f"the FHIR server is at {about.fhir_url}")
+
+    @asynccontextmanager
+    @override
+    async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
+        """Have the node check the token, and whether its person was revoked. Then check the role and the scopes."""
+        scope = request.scope
+        if not (route and route.anybody):
+            scheme, _, token = request.headers.get("authorization", "").partition(" ")
+            if scheme.lower() != "bearer" or not (token := token.strip()):
+                where = f"{scope['base']}/.well-known/smart-configuration says where to get one"
+                raise ProblemError(401, "token.missing", f"requests need an access token; {where}")
+            who = await self._holder(token, scope["wanted"])
+            logged_as = {"user": who.fhir_user or who.subject, "client": who.client}
+            scope["token"], scope["holder"], scope["who"] = token, who, logged_as
+            _require_permitted(who, scope["wanted"])
+        yield
+
+    async def _holder(self, token: str, wanted: RequestTarget) -> Who:
+        """Return whose a token is. Reading or storing one record takes the token to the node anyway."""
+        now_ms = self._wall_ms()
+        if not 0 <= now_ms - self._holders_since_ms < HOLDERS_S * 1000:
+            self._holders, self._holders_since_ms = {}, now_ms
+        who = self._holders.pop(token, None)
+        is_checked_later = wanted.kind in (*RECORD_TYPES, "Binary") and wanted.interaction != "search-type"
+        if who is None or not is_checked_later or wanted.operation or who.expires_s * 1000 <= now_ms:
+            who = await self._who.ask(token, WHO, partial(self._ask_who, token))
+        self._holders[token] = who
+        return who
+
+    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        request, declared = Request(scope, receive), scope["declared"]
+        with closing(LargeRecords(self._folder)) as large:
+            response = await (self._open[declared](request) if declared.anybody else self._interact(request, large))
+            await (await large.completed(response))(scope, receive, send)
+
+    async def _answer_error(self, request: Request, error: Exception) -> Response:
+        if not isinstance(error, ProblemError):
+            log.error("%s %s failed", request.method, request.url.path, exc_info=error)
+            error = ProblemError(500, "gateway.failed", "internal error in the gateway; see its log")
+        request.scope["problem"] = error.code
+        return self._refused(error)
+
+    def _refused(self, problem: ProblemError) -> Response:
+        response = problem.response("/fhir")
+        if problem.status == 401 or problem.code == "token.scope":
+            realm = self._about[0].fhir_url if self._about else "CareTrace"
+            challenge = f'Bearer realm="{realm}"'
+            # RFC 6750: without a token, the answer names no error.
+            if problem.code != "token.missing":
+                challenge += f', error="{"invalid_token" if problem.status == 401 else "insufficient_scope"}"'
+            response.headers["www-authenticate"] = challenge
+        return response
+
+    @route("GET /livez", reveals=Reveals.NETWORK, anybody=True)
+    async def _live(self, _: Request) -> Response:
+        return json_reply({"live": True})
+
+    @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True)
+    async def _ready(self, _: Request) -> Response:
+        # A load balancer must learn at once that the node is gone.
+        await self._node.ask("", "GET", CONFIGURATION, Configuration)
+        return json_reply({"ready": True})
+
+    async def _configuration(self) -> Configuration:
+        now_s = self._wall_ms() // 1000
+        if self._about is None or now_s > self._about[1] + REFRESH_S:
+            self._about = await self._node.ask("", "GET", CONFIGURATION, Configuration), now_s
+        return self._about[0]
+
+    @route("POST /services/token", reveals=Reveals.NOTHING, anybody=True, body=routes.FORM)
+    async def _token(self, request: Request) -> Response:
+        """Forward a program's request for a token. Attack: a gateway that issued tokens could issue any to itself."""
+        body, media_type = await request.body(), request.headers.get("content-type", "")
+        answer = await self._node.send("", "POST", TOKEN, None, body, media_type)
+        kept = {name: value for name, value in answer.headers.items() if name == "retry-after"}
+        return Response(answer.body, answer.status, {"cache-control": "no-store", **kept}, "application/json")
+
+    async def _interact(self, request: Request, large: LargeRecords) -> Response:
+        scope = request.scope
+        wanted, body, media_type = scope["wanted"], await request.body(), request.headers.get("content-type", "")
+        if wanted.kind == TRANSACTION and await trio.to_thread.run_sync(has_only_events, body, media_type):
+            wanted = _NEW_EVENTS  # A Bundle of AuditEvents is not a transaction of records.
+            _require_permitted(scope["holder"], wanted)
+        check_sent(request.headers, takes_xml=wanted == _NEW_EVENTS)
+        asked = FhirRequest(
+            node=self._node,
+            about=scope["about"],
+            base=scope["base"],
+            token=scope["token"],
+            who=scope["holder"],
+            kind=wanted.kind,
+            id=wanted.id,
+            search=_search(request, wanted, body),
+            headers=dict(request.headers),
+            now_ms=self._wall_ms(),
+            body=body,
+            version=wanted.version,
+            interaction=wanted.interaction,
+            large=large,
+        )
+        return await self._handlers[self._route_of(wanted)](asked)
+
+    async def _ask_who(self, token: str, paths: Sequence[str]) -> dict[str, Who]:
+        return {path: await self._node.ask(token, "GET", path, Who) for path in paths}
+
+    @route("GET /fhir/.well-known/smart-configuration", reveals=Reveals.NETWORK, anybody=True)
+    async def _smart(self, request: Request) -> Response:
+        about, base = request.scope["about"], request.scope["base"]
+        return json_reply(_smart_configuration(about, for_programs=_is_for_programs(about, base)))
+
+    @route("GET /fhir/metadata", reveals=Reveals.NETWORK, anybody=True)
+    async def _metadata(self, request: Request) -> Response:
+        about, base = request.scope["about"], request.scope["base"]
+        endpoints = _login_endpoints(about, for_programs=_is_for_programs(about, base))
+        said = base, about.member, version("caretrace"), show_time_ms(self._wall_ms()), endpoints
+        return reply(capabilities(*said, registers_together=about.registers_together))
+
+
+def _require_permitted(who: Who, wanted: RequestTarget) -> None:
+    """Check a caller's scopes and role. SMART lets every login read its own Practitioner."""
+    if wanted.kind == "Practitioner":
+        return
+    # A transaction checks the scopes for each entry.
+    if wanted.kind != TRANSACTION:
+        needed = SUPPORTED[wanted.kind].operations[wanted.operation].scope if wanted.operation else wanted.interaction
+        if not who.may(wanted.kind, SCOPE_LETTERS[needed]):
+            context = "user" if who.is_person else "system"
+            detail = f"the token needs the scope {context}/{wanted.kind}.{SCOPE_LETTERS[needed]}"
+            raise ProblemError(403, "token.scope", detail)
+    if who.is_person and not who.role:
+        raise ProblemError(403, "token.role", who.why_no_role)
+
+
+def _is_for_programs(about: Configuration, base: str) -> bool:
+    return base == about.programs_url.rstrip("/")
+
+
+def _check_accepted(request: Request, *, is_document: bool) -> None:
+    """Refuse a client that cannot read FHIR R4 in JSON. In FHIR, ``_format`` overrides the header.
+
+    A document is returned as it was stored, so its client may accept any form that is not FHIR's own.
+    """
+    if formats := [each for each in request.query_params.getlist("_format") if each]:
+        for each in formats:
+            check_format(each)
+        return
+    accepted = request.headers.get("accept", "")
+    if not any(is_offered(each) or (is_document and "fhir+" not in each.lower()) for each in accepted.split(",")):
+        detail = f"{accepted[:100]}: answers are FHIR R4 in JSON: application/fhir+json"
+        raise ProblemError(406, "http.not_acceptable", detail)
+
+
+def _search(request: Request, wanted: RequestTarget, body: bytes) -> Search:
+    """Read the parameters in the URL. A search by POST also has parameters in its body."""
+    query = request.url.query
+    if wanted.interaction == "search-type":
+        if request.method == "POST" and request.headers.get("content-type", "").partition(";")[0].strip() != FORM:
+            raise ProblemError(415, "http.media_type", f"a search by POST must be {FORM}")
+        return read_search(wanted.kind, query, body if request.method == "POST" else b"")
+    given = tuple(request.query_params.multi_items())
+    conditions = {"identifier"} if wanted.interaction == "update" and not wanted.id else set[str]()
+    if unknown := sorted({name for name, _ in given} - OF_EVERY_READ - conditions):
+        raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)[:200]}: not supported here")
+    return Search(wanted.kind, given)
+
+
+def create_gateway(
+    node_socket: Path,
+    drafts: Drafts,
+    folder: Path,
+    wall_ms: Callable[[], int],
+    client_secret: str = "",
+) -> Limits:
+    """Return the app of a gateway in front of the node that listens at ``node_socket``.
+
+    Large records pass through ``folder``, encrypted. ``client_secret`` is that of the pages for staff.
+    """
+    node = TokenSocket(node_socket)
+    gateway = StaffPages(Gateway(node, Consents(drafts), folder, wall_ms), node, wall_ms, client_secret)
+    return Limits(gateway, requests_max=REQUESTS_MAX)
+
+
+# --- Where clients get their tokens (SMART App Launch 2) --------------------------------------------------------------
+
+_PROVIDER_AGAIN_S = 30
+_ADDRESSES = ("jwks_uri", "authorization_endpoint", "token_endpoint", "revocation_endpoint", "introspection_endpoint")
+_CLIENT_METHODS = {
+    "client_secret_basic": "client-confidential-symmetric",
+    "client_secret_post": "client-confidential-symmetric",
+    "private_key_jwt": "client-confidential-asymmetric",
+}
+"""The methods of client authentication that SMART permits, with their capabilities. Providers may support others."""
+_OF_PROVIDER = ("launch-ehr", "authorize-post", "client-public", "permission-offline", "permission-online")
+"""Capabilities that depend on the provider alone. The gateway lists those that the provider does."""
+_SIGN_ON = "sso-openid-connect"
+
+
+def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[str, Any]:
+    """Return SMART's discovery document: people get tokens from the hospital's provider, and programs from the node.
+
+    Raises:
+        ProblemError: the hospital has no provider, or it does not answer.
+    """
+    # SMART requires this of every server, even without a login by code, and forbids "plain".
+    common = {"code_challenge_methods_supported": ["S256"]}
+    if for_programs:
+        return common | {
+            "token_endpoint": about.token_url,
+            "grant_types_supported": ["client_credentials"],
+            "token_endpoint_auth_methods_supported": ["private_key_jwt"],
+            "token_endpoint_auth_signing_alg_values_supported": ["RS384", "ES384"],
+            "scopes_supported": ["system/*.crus", *NAMED_SCOPES],
+            "capabilities": ["client-confidential-asymmetric", "permission-v1", "permission-v2"],
+        }
+    if not about.issuer:
+        hint = f"{about.programs_url}/.well-known/smart-configuration says where programs get tokens"
+        raise ProblemError(404, "fhir.not_supported", "people cannot log in at this hospital", hint=hint)
+    if not {"authorization_endpoint", "token_endpoint"} <= about.provider.keys():
+        detail = f"the hospital's provider does not say where to log in: {about.issuer}"
+        raise ProblemError(503, "provider.unreachable", detail, retry_after_s=_PROVIDER_AGAIN_S)
+    methods = [
+        each for each in _CLIENT_METHODS if each in _listed(about.provider, "token_endpoint_auth_methods_supported")
+    ]
+    stated = _listed(about.provider, "capabilities")
+    # Single sign-on requires the claim fhirUser in ID tokens, which not every OpenID provider has.
+    signs_on = _SIGN_ON in stated or "fhirUser" in _listed(about.provider, "scopes_supported")
+    capabilities = [
+        *("launch-standalone", "permission-user", "permission-v1", "permission-v2"),
+        *(_CLIENT_METHODS[each] for each in methods),
+        *(each for each in _OF_PROVIDER if each in stated),
+        *([_SIGN_ON] if signs_on else []),
+    ]
+    return (
+        common
+        | {name: about.provider[name] for name in _ADDRESSES if name in about.provider}
+        | ({"token_endpoint_auth_methods_supported": methods} if methods else {})
+        | ({"issuer": about.issuer} if signs_on else {})
+        | {
+            "grant_types_supported": ["authorization_code"],
+            "response_types_supported": ["code"],
+            "scopes_supported": [*(("openid", "fhirUser") if signs_on else ()), "user/*.rs", "user/Consent.c"],
+            "capabilities": list(dict.fromkeys(capabilities)),
+        }
+    )
+
+
+async def _read_practitioner(asked: FhirRequest) -> Response:
+    """Return the Practitioner that the caller's token names in ``fhirUser``. The gateway knows no others."""
+    if not asked.who.is_person or asked.who.fhir_user.rpartition("/")[2] != asked.id:
+        raise ProblemError(404, "practitioner.unknown", "only the Practitioner of your own login (fhirUser) is here")
+    did = asked.who.did
+    known = {"identifier": [{"system": URI_SYSTEM, "value": did}]} if did else {}
+    return reply({"resourceType": "Practitioner", "id": asked.id, "active": True, **known})
+
+
+def _login_endpoints(about: Configuration, *, for_programs: bool) -> dict[str, str]:
+    """Return the login addresses for a CapabilityStatement; none before the provider has answered."""
+    if for_programs:
+        return {"token": about.token_url}
+    names = {"authorize": "authorization_endpoint", "token": "token_endpoint"}
+    return {name: str(about.provider[key]) for name, key in names.items() if key in about.provider}
+
+
+def _listed(document: Mapping[str, Any], name: str) -> list[Any]:
+    found = document.get(name)
+    return found if isinstance(found, list) else []

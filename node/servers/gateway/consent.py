@@ -1,0 +1,306 @@
+"""Consents: drafts that patients have not signed yet, and the signed ones on the ledger.
+
+``supported`` declares the search parameters. ``node.servers.api.fhir`` answers for the signed consents.
+"""
+
+from html import escape
+from pathlib import Path
+from secrets import token_hex
+from threading import Lock
+from urllib.parse import parse_qsl, quote, urlsplit
+
+import msgspec
+import trio
+from starlette.responses import Response
+
+from caretrace.keys.did import parse_did
+from caretrace.protocol.consent import ALWAYS, Grant
+from node.formats.fhir.consent import StatedConsent, complete_draft, read_consent
+from node.formats.fhir.elements import FhirError, Names
+from node.formats.fhir.search import PAGE
+from node.hospital.sso.schemas import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
+from node.ledger.views.rendering import show_time_ms, show_time_s
+from node.servers.api.responses import ProblemError
+from node.servers.gateway.people import Patient, patient_of, searched_patient
+from node.servers.gateway.record import IF_NONE_EXIST
+from node.servers.gateway.requests import (
+    FhirRequest,
+    Json,
+    Resource,
+    created,
+    objects_in,
+    person_reference,
+    read_resource,
+    reply,
+    searchset,
+)
+from storage.sqlite import FileSchema
+
+# --- Drafts -----------------------------------------------------------------------------------------------------------
+# The gateway stores them in a file of its own.
+
+DRAFT_PREFIX = "draft-"
+DRAFT_S = 90 * 86_400
+PER_PATIENT_MAX = 100
+_TABLES = """
+create table if not exists drafts (
+    id text primary key, patient text not null, made_s integer not null, resource text not null
+);
+create index if not exists drafts_of_patient on drafts (patient, made_s);
+"""
+
+
+def _new_draft_id() -> str:
+    """Return a new, unique id for a draft."""
+    return f"{DRAFT_PREFIX}{token_hex(12)}"
+
+
+class TooManyDraftsError(Exception):
+    """The patient already has ``PER_PATIENT_MAX`` drafts."""
+
+
+class Drafts:
+    """Unsigned consents by patient (a DID). They are deleted after ``DRAFT_S``."""
+
+    def __init__(self, path: Path) -> None:
+        """Store them in a private file, which is created if it is missing."""
+        self._lock = Lock()
+        self._database = FileSchema(_TABLES, journal="DELETE").open(path)
+
+    def check_room(self, patient: str, now_s: int) -> None:
+        """Delete expired drafts, and check that a patient may have one more.
+
+        Raises:
+            TooManyDraftsError: the patient has too many drafts.
+        """
+        with self._lock, self._database as database:
+            database.execute("delete from drafts where made_s < ?", (now_s - DRAFT_S,))
+            (count,) = database.execute("select count(*) from drafts where patient = ?", (patient,)).fetchone()
+            if count >= PER_PATIENT_MAX:
+                raise TooManyDraftsError
+
+    def add(self, patient: str, draft: Resource, now_s: int) -> None:
+        """Store a draft under its id."""
+        with self._lock, self._database as database:
+            row = (draft["id"], patient, now_s, msgspec.json.encode(draft).decode())
+            database.execute("insert into drafts values (?, ?, ?, ?)", row)
+
+    def get(self, name: str) -> Resource | None:
+        """Return a draft by its id."""
+        with self._lock:
+            found = self._database.execute("select resource from drafts where id = ?", (name,)).fetchone()
+        return msgspec.json.decode(found[0], type=Resource) if found else None
+
+    def of(self, patient: str) -> list[Resource]:
+        """Return a patient's drafts, newest first."""
+        query = "select resource from drafts where patient = ? order by made_s desc, id"
+        with self._lock:
+            rows = self._database.execute(query, (patient,)).fetchall()
+        return [msgspec.json.decode(row[0], type=Resource) for row in rows]
+
+    def close(self) -> None:
+        """Close the file."""
+        self._database.close()
+
+
+# --- Consents ---------------------------------------------------------------------------------------------------------
+
+USUAL_S = 365 * 86_400
+"""For how long the patient is asked to consent if the draft has no end."""
+REQUEST_HEADER = "x-caretrace-request"
+_REQUEST = "urn:caretrace:consent-request"
+_PROPOSED = "proposed"
+# Only the patient's own hospital can compute the tag of a label. Here it is enough that the label exists.
+_ANY_TAG = bytes(16)
+
+
+class Consents:
+    """Creates, reads and finds consents."""
+
+    def __init__(self, drafts: Drafts) -> None:
+        """Store new drafts in ``drafts``."""
+        self._drafts = drafts
+
+    async def create(self, asked: FhirRequest) -> Response:
+        """Store a draft for the patient to sign, if the ledger can enforce all of it, and ask them on their page."""
+        if IF_NONE_EXIST in asked.headers:
+            detail = "a Consent cannot have a condition: each one is a new draft"
+            raise ProblemError(412, "fhir.not_enforced", detail, field=IF_NONE_EXIST)
+        resource = read_resource(asked.body, "Consent")
+        if resource.get("status") != _PROPOSED:
+            detail = "a new Consent must have the status proposed: it is active once its patient has signed it"
+            raise ProblemError(422, "fhir.not_enforced", detail, field="Consent.status")
+        patient = await patient_of(asked, resource.get("patient"))
+        person = person_reference(patient.patient)
+        draft = {name: value for name, value in resource.items() if name not in ("id", "meta")}
+        draft |= {"id": _new_draft_id(), "patient": person, "performer": [person]}
+        names = Names(f"urn:caretrace:{asked.about.chain_id}", tag_of=lambda _: _ANY_TAG)
+        draft = complete_draft(await _with_caller(asked, draft), names, draft["id"], show_time_ms(asked.now_ms)[:10])
+        try:
+            stated = read_consent(draft, names)
+        except FhirError as error:
+            raise ProblemError(422, error.code, str(error), field=error.field) from None
+        try:
+            await trio.to_thread.run_sync(self._drafts.check_room, patient.patient, asked.now_ms // 1000)
+            draft["meta"] = {"tag": [await _ask_patient(asked, patient, stated)]}
+            await trio.to_thread.run_sync(self._drafts.add, patient.patient, draft, asked.now_ms // 1000)
+        except TooManyDraftsError:
+            detail = "the patient has too many unsigned drafts"
+            raise ProblemError(409, "consent.too_many_drafts", detail) from None
+        shown, headers = await _shown(asked, draft)
+        return created(asked, shown | {"patient": patient.reference}, 201, headers)
+
+    async def read(self, asked: FhirRequest) -> Response:
+        """Return a draft, or a consent on the ledger."""
+        if not asked.id.startswith(DRAFT_PREFIX):
+            return reply(await asked.get(f"/fhir/Consent/{quote(asked.id, safe='')}", Json))
+        draft = await trio.to_thread.run_sync(self._drafts.get, asked.id)
+        if draft is None:
+            raise ProblemError(404, "consent.not_found", "there is no such draft here")
+        shown, headers = await _shown(asked, draft)
+        return reply(shown, 200, headers)
+
+    async def search(self, asked: FhirRequest) -> Response:
+        """Find a patient's consents: first the drafts, then those on the ledger, newest first."""
+        search = asked.search
+        patient = await searched_patient(asked, "patient")
+        if patient is None:
+            raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
+        statuses = {each.rpartition("|")[2] for each in search.get("status", "proposed,active,inactive").split(",")}
+        if unknown := sorted(statuses - {_PROPOSED, "active", "inactive"}):
+            detail = f"{', '.join(unknown)}: the status must be proposed, active or inactive"
+            raise ProblemError(400, "fhir.not_enforced", detail, field="status")
+        drafts = await trio.to_thread.run_sync(self._drafts.of, patient.patient) if _PROPOSED in statuses else []
+        drafts = [(await _shown(asked, each))[0] for each in drafts]
+        standing = ",".join(sorted(statuses - {_PROPOSED}))
+        # Clinicians see drafts. If they ask for signed consents by status, the node refuses.
+        is_told = bool(standing) and (not asked.who.is_person or "status" in dict(search.given))
+        total, found, following, page = len(drafts), list[Resource](), "", None
+        if is_told and search.wants_total:
+            page = await _on_ledger(asked, patient, standing, 0)
+            total += int(page["total"])
+        if is_told and not search.only_counts:
+            page = await _on_ledger(asked, patient, standing, search.length)
+            found = [entry["resource"] for entry in page.get("entry", ())]
+            following = next_page(page)
+        shown = [] if search.only_counts else [*([] if search.page else drafts), *found]
+        return reply(searchset(asked.base, search, shown, following, total if search.wants_total else None, page))
+
+
+async def _ask_patient(asked: FhirRequest, patient: Patient, stated: StatedConsent) -> Json:
+    """Ask the patient on their page, if the draft fits a request. Return the tag that says whether they were asked.
+
+    Raises:
+        ProblemError: the ledger has not decided. The client can send the draft again.
+    """
+    did = asked.who.did or (await asked.post(ENROLMENT, Enrolment)).did if asked.who.is_person else None
+    if did is None:
+        return _unsent_tag("only a clinician who is logged in can ask on the patient's page")
+    if reason := _why_no_request(asked, did, stated):
+        return _unsent_tag(reason)
+    rule, user = stated.call.provision, asked.who.fhir_user or "a clinician"
+    request = ConsentRequest(
+        patient=patient.patient,
+        purpose=rule.purposes[0],
+        categories=rule.categories,
+        until_s=rule.period.end or asked.now_ms // 1000 + USUAL_S,
+        words=f"Sent from the software of {asked.about.member} by {user}"[:200],
+    )
+    try:
+        return _sent_tag((await asked.post(CONSENT_REQUESTS, ConsentRequestId, request)).request, "open")
+    except ProblemError as problem:
+        if problem.status not in (403, 404):
+            raise
+        waiting = await asked.get("/v1/requests", Json, practitioner=did, open="true")
+        wanted = patient.patient, request.purpose, list(request.categories)
+        for each in waiting["requests"]:
+            is_as_long = rule.period.end is None or each["until"] == show_time_s(request.until_s)
+            if is_as_long and (each["patient"], each["purpose"], each["categories"]) == wanted:
+                return _sent_tag(each["request"], "open")
+        return _unsent_tag(f"{problem.code}: {problem.detail}")
+
+
+def _why_no_request(asked: FhirRequest, did: str, stated: StatedConsent) -> str:
+    """Say why a request cannot stand for a draft; empty if it can. It may ask for less than the draft, never more."""
+    call, member = stated.call, asked.about.member
+    if not isinstance(call, Grant) or stated.exclusion:
+        return "a request on the patient's page cannot exclude anything"
+    rule = call.provision
+    is_named = (
+        parse_did(did) in rule.practitioners or member in rule.members or f"{member}/{asked.who.role}" in rule.roles
+    )
+    if not is_named:
+        return "a request on the patient's page is for the clinician who sends it, and the draft does not name them"
+    is_simple = (
+        not (rule.tags or rule.records or rule.provisions or call.uses or call.records_max)
+        and rule.days == ALWAYS
+        and (rule.period.start or 0) <= asked.now_ms // 1000
+        and rule.actions in ((), ("read",))
+    )
+    return (
+        ""
+        if is_simple and rule.purposes
+        else "a request on the patient's page has only a purpose, categories and an end"
+    )
+
+
+def _sent_tag(request: str, status: str) -> Json:
+    return {"system": _REQUEST, "code": status, "display": request}
+
+
+def _unsent_tag(reason: str) -> Json:
+    return {"system": _REQUEST, "code": "not-sent", "display": f"{reason}; give the patient this draft as a file"}
+
+
+async def _shown(asked: FhirRequest, draft: Resource) -> tuple[Resource, dict[str, str]]:
+    """Return a stored draft with a narrative that says whether the patient was asked, and a header that says the same.
+
+    The tag itself is left out: ``consent import`` would refuse it. Only the clinician who asked sees the answer.
+    """
+    shown = {name: value for name, value in draft.items() if name != "meta"}
+    if "meta" not in draft:
+        return shown, {}
+    state, about = (draft["meta"]["tag"][0][name] for name in ("code", "display"))
+    if state == "open":
+        try:
+            state = (await asked.get(f"/v1/requests/{about}", Json))["status"]
+        except ProblemError as problem:
+            if problem.status != 403:
+                raise
+            state = "sent"
+    words = escape(f"Request on the patient's page: {state} ({about})", quote=False)
+    narrative = {"status": "generated", "div": f'<div xmlns="http://www.w3.org/1999/xhtml">{words}</div>'}
+    is_written = any(each.get("status") != "generated" for each in objects_in(shown, "text"))
+    return shown if is_written else shown | {"text": narrative}, {REQUEST_HEADER: state}
+
+
+async def _on_ledger(asked: FhirRequest, patient: Patient, statuses: str, count: int) -> Json:
+    query = {"patient:identifier": patient.patient, "status": statuses, "_count": count, PAGE: asked.search.page}
+    return await asked.get("/fhir/Consent", Json, **query)
+
+
+def next_page(bundle: Json) -> str:
+    """Return where the next page of a node's search begins; empty after the last page."""
+    links = [link["url"] for link in bundle["link"] if link["relation"] == "next"]
+    return dict(parse_qsl(urlsplit(links[0]).query)).get(PAGE, "") if links else ""
+
+
+async def _with_caller(asked: FhirRequest, draft: Resource) -> Resource:
+    """Replace references to the caller's own Practitioner resource by the caller's DID."""
+    own = asked.who.fhir_user.rpartition("Practitioner/")[2]
+    is_named = bool(own) and f"Practitioner/{own}" in str(draft.get("provision"))
+    if not asked.who.is_person or not is_named:
+        return draft
+    did = asked.who.did or (await asked.post(ENROLMENT, Enrolment)).did
+    reference = {"type": "Practitioner", "identifier": person_reference(did)["identifier"]}
+
+    def named(value: object) -> object:
+        if isinstance(value, list):
+            return [named(each) for each in value]
+        if not isinstance(value, dict):
+            return value
+        if str(value.get("reference", "")).rpartition("Practitioner/")[2] == own and "reference" in value:
+            return {name: each for name, each in value.items() if name not in ("reference", "type")} | reference
+        return {name: named(each) for name, each in value.items()}
+
+    return draft | {"provision": named(draft["provision"])}

@@ -1,0 +1,124 @@
+"""Collects what a search lacks, and writes it into the Bundle (docs/spec/gateway.md, Incomplete results)."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from caretrace.answers.gaps import EhrCopy, RecordGap
+from node.formats.fhir.elements import operation_outcome
+from node.formats.fhir.search import DOCUMENT
+from node.servers.api.responses import ProblemError
+from node.servers.gateway.requests import Json, Resource
+
+GAP_EXTENSION = "urn:caretrace:gap"
+COPY_EXTENSION = "urn:caretrace:ehr-copy"
+
+_ERASED = "record.erased"
+_NOT_PERMITTED = ("consent.denied", "record.misfiled", "registration.objected")
+_CAUSES = {
+    "consent.denied": "not_permitted",
+    "custodian.unreachable": "unreachable",
+    "file.frozen": "withheld",
+    "record.damaged": "lost",
+    "record.in_doubt": "identity",
+    "record.not_held": "lost",
+    "vault.unreachable": "unreachable",
+}
+"""The cause of a gap, by the code with which a record was refused."""
+
+
+def is_left_out(problem: ProblemError) -> bool:
+    """Tell whether a refused record may be left out in silence. Every other refusal is a gap, also an unknown one."""
+    return problem.code == _ERASED or problem.code in _NOT_PERMITTED
+
+
+@dataclass(slots=True)
+class _Issue:
+    """One issue of the OperationOutcome. ``names`` are the gap's records, as the client can request them."""
+
+    gap: RecordGap
+    detail: str
+    names: list[str] = field(default_factory=list)
+
+
+class SearchGaps:
+    """The gaps of one search: one for each hospital and code.
+
+    Attributes:
+        refusal: the error to answer with if the search has found nothing.
+        is_counted: the matches can be counted, although something is missing.
+    """
+
+    def __init__(self, kind: str) -> None:
+        """Begin a search for a FHIR type."""
+        self._kind = kind
+        self._issues: dict[tuple[str, str], _Issue] = {}
+        self._as_of: dict[str, str] = {}
+        self.refusal: ProblemError | None = None
+        self.is_counted = True
+
+    def add_of_sources(self, gaps: Iterable[RecordGap], copies: Iterable[EhrCopy]) -> None:
+        """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
+        for copy in copies:
+            if times := [time for kind, time in copy.as_of.items() if self._kind in (kind, DOCUMENT)]:
+                self._as_of.setdefault(copy.member, min(times))
+        for gap in gaps:
+            if self._kind == DOCUMENT or gap.concerns(self._kind):
+                own = gap if self._kind == DOCUMENT else replace(gap, types=[self._kind])
+                self._issues[f"source.{gap.cause}", gap.member] = _Issue(own, own.words())
+                self.is_counted = False
+
+    def add_refused(self, member: str, record: str, problem: ProblemError) -> None:
+        """Add a record that cannot be read. A list of DocumentReferences still has it, from the ledger."""
+        cause, shown_as = _CAUSES.get(problem.code, "unknown"), DOCUMENT if self._kind == DOCUMENT else "Binary"
+        detail = f"these records of {member} cannot be read now: {problem.detail[:1000]}"
+        self._add(problem.code, member, cause, detail, f"{shown_as}/{record}")
+        self.is_counted &= self._kind == DOCUMENT
+        # A client would take "not found" for an empty result.
+        if problem.status not in (404, 410):
+            self.refusal = self.refusal or problem
+
+    def add_unsearched(self, member: str, record: str) -> None:
+        """Add a record of another type that may hold facts of the wanted one."""
+        detail = f"these records may hold more of the type {self._kind}, in a form that is not searched, such as CDA"
+        self._add("search.not_searched", member, "not_searched", f"{detail}. Read them", f"Binary/{record}")
+
+    def add_unnamed(self, member: str, record: str) -> None:
+        """Add a prescription whose medicine is unknown."""
+        detail = "these records refer to a medicine that is missing, or that you cannot read now. Ask their hospital"
+        self._add("search.medicine_unknown", member, "unknown", detail, f"{self._kind}/{record}")
+
+    def _add(self, code: str, member: str, cause: str, detail: str, name: str) -> None:
+        gap = RecordGap(member=member, cause=cause, types=[] if self._kind == DOCUMENT else [self._kind])
+        issue = self._issues.setdefault((code, member), _Issue(gap, detail))
+        if name not in issue.names:
+            issue.names.append(name)
+            issue.gap.records.append(name.partition("/")[2])
+
+    def write_into(self, bundle: Resource) -> None:
+        """Add an OperationOutcome to a Bundle, unless it is complete. Its ``meta`` says when each EHR was asked."""
+        if self._as_of:
+            bundle["meta"] = {"extension": [_copy_extension(*each) for each in self._as_of.items()]}
+        if issues := [_shown(code, issue) for (code, _), issue in self._issues.items()]:
+            outcome = {"resourceType": "OperationOutcome", "issue": issues}
+            bundle.setdefault("entry", []).append({"resource": outcome, "search": {"mode": "outcome"}})
+
+
+def _shown(code: str, issue: _Issue) -> Json:
+    detail = f"{issue.detail}: {', '.join(issue.names)}" if issue.names else issue.detail
+    found: Json = operation_outcome(503, code, "The result is incomplete", detail)["issue"][0]
+    return {"extension": [_gap_extension(issue.gap)], **found, "severity": "warning", "code": "incomplete"}
+
+
+def _copy_extension(member: str, as_of: str) -> Json:
+    parts = [{"url": "member", "valueString": member}, {"url": "asOf", "valueInstant": as_of}]
+    return {"url": COPY_EXTENSION, "extension": parts}
+
+
+def _gap_extension(gap: RecordGap) -> Json:
+    parts = [{"url": "member", "valueString": gap.member}, {"url": "cause", "valueCode": gap.cause}]
+    parts += [{"url": "type", "valueCode": each} for each in gap.types]
+    parts += [{"url": "asOf", "valueInstant": gap.as_of}] if gap.as_of else []
+    parts += [{"url": "record", "valueString": each} for each in gap.records]
+    return {"url": GAP_EXTENSION, "extension": parts}

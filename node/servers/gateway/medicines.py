@@ -1,0 +1,52 @@
+"""Puts the medicine into a prescription that only refers to it, so that every answer names it.
+
+Earlier releases have stored a prescription and its Medication as two records, and so does a later delivery of one.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from node.formats.analysis.identity_keys import RECORD_URN, title_of
+from node.formats.fhir.elements import values_at
+from node.servers.gateway.requests import RECORD_ID, Resource, objects_in
+
+_REFERENCE = "medicationReference"
+_OF_RECORDS = ("id", "meta", "text", "contained")
+"""Elements that a contained resource must not take along."""
+
+
+def medicine_records(resources: Iterable[Resource]) -> list[str]:
+    """Return the records of the Medications that resources refer to."""
+    return list(dict.fromkeys(filter(None, map(_record_of, resources))))
+
+
+def with_medicine(resource: Resource, medicines: Mapping[str, Resource]) -> Resource:
+    """Return a resource that contains its Medication, if that is among ``medicines`` by its record."""
+    record = _record_of(resource)
+    medicine = medicines.get(record)
+    if medicine is None:
+        return resource
+    inner = {name: each for name, each in medicine.items() if name not in _OF_RECORDS} | {"id": record[:64]}
+    contained = [*objects_in(resource, "contained"), inner, *objects_in(medicine, "contained")]
+    named = {"display": name} if (name := _name_of(medicine)) else {}
+    reference = named | resource[_REFERENCE] | {"reference": f"#{inner['id']}"}
+    return resource | {"contained": contained, _REFERENCE: reference}
+
+
+def lacks_medicine(resource: Resource) -> bool:
+    """Tell whether a resource refers to a medicine, and does not say which it is."""
+    reference = resource.get(_REFERENCE)
+    if not isinstance(reference, dict) or reference.get("display"):
+        return False
+    inner = (each for each in objects_in(resource, "contained") if f"#{each.get('id')}" == reference.get("reference"))
+    return not any(_name_of(each) or "ingredient" in each for each in inner)
+
+
+def _record_of(resource: Resource) -> str:
+    reference = resource.get(_REFERENCE)
+    text = str(reference.get("reference")) if isinstance(reference, dict) else ""
+    record = text.removeprefix(RECORD_URN)
+    return record if record != text and RECORD_ID.fullmatch(record) else ""
+
+
+def _name_of(medicine: Resource) -> str:
+    return title_of({"code": next(values_at(medicine, "code"), None)})

@@ -1,0 +1,932 @@
+"""Stores resources as records of their patients: one at a time, or those of a transaction or a batch.
+
+The node files each one by its content. It recognises resources that it already has, and corrections of earlier ones.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from functools import partial
+from http import HTTPStatus
+from typing import Literal, NamedTuple
+from urllib.parse import parse_qsl
+
+import msgspec
+import trio
+from starlette.responses import Response
+from typing_extensions import override
+
+from caretrace.protocol.record import REGISTERED_MAX
+from node.formats.analysis.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
+from node.formats.analysis.classification import (
+    NOT_COMPARED,
+    PEOPLE_AND_PLACES,
+    Classification,
+    StatedFacts,
+    classify,
+    holds_nothing,
+    is_about_unread,
+)
+from node.formats.analysis.identity_keys import RECORD_URN, facts_of, file_parts, referred_first, refers_to
+from node.formats.fhir.elements import URI_SYSTEM, FhirError
+from node.formats.fhir.file_formats import in_r4, parse_resource
+from node.formats.fhir.patient_matching import PatientNames, require_subject
+from node.formats.fhir.search import DOCUMENT
+from node.hospital.records.record_identity import Pairing
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api.responses import (
+    BY_CONTENT,
+    FHIR_MEDIA_TYPE,
+    FHIR_PATH,
+    MSGPACK,
+    OCTETS,
+    STATED_BYTES_MAX,
+    ProblemError,
+    StatedRecord,
+    hint_of,
+    patient_stamp,
+)
+from node.servers.gateway.capabilities import OF_EVERY_READ, RECORD_TYPES, subject_of
+from node.servers.gateway.people import Patient, RecentPatients, patient_of, patients_of_entries
+from node.servers.gateway.requests import (
+    COMMA,
+    INLINE_BYTES_MAX,
+    RECORD_ID,
+    FhirRequest,
+    Json,
+    Resource,
+    checked,
+    created,
+    identifiers_of,
+    information,
+    objects_in,
+    person_reference,
+    read_resource,
+    reply,
+    unescaped,
+    version_headers,
+    with_references,
+    with_thread,
+    write_json,
+)
+from node.servers.gateway.token_socket import AT_ONCE_MAX, WRITES_AT_ONCE_MAX, Answer, Query, decoded, refusal
+
+# --- Which record a write is meant for --------------------------------------------------------------------------------
+# Its address, its conditions and the resource's id say this.
+
+IF_MATCH, IF_NONE_EXIST, NEW = "if-match", "if-none-exist", "x-caretrace-new"
+_VERSION = re.compile(r'(?:W/)?"?([1-9][0-9]{0,8})"?')
+
+
+class Write(NamedTuple):
+    """How a resource is sent. The default is a create without a condition.
+
+    Attributes:
+        put: for an update, whether the sender names the record by an ``id`` or by its ``identifier``.
+        identifier: the condition of a create or an update, as ``SYSTEM|VALUE``.
+        record: the id of this server (r-…) in the address, or in the resource of a conditional update.
+        if_version: the version that the sender expects; 0 for any.
+        is_new: the sender answers the node's question: this is a new record.
+    """
+
+    put: Literal["", "id", "identifier"] = ""
+    identifier: str = ""
+    record: str = ""
+    if_version: int = 0
+    is_new: bool = False
+
+
+def _read_create(if_none_exist: str) -> Write:
+    """Read the condition of a create.
+
+    Raises:
+        ProblemError: it is not a search for one identifier.
+    """
+    if not if_none_exist:
+        return Write()
+    query = parse_qsl(if_none_exist.partition("?")[2] or if_none_exist, keep_blank_values=True)
+    return Write(identifier=_identifier_in(query, 412, IF_NONE_EXIST))
+
+
+def _read_update(resource: Resource, name: str, query: Sequence[tuple[str, str]], if_match: str) -> Write:
+    """Read an update of ``Type/name``, or without a name of ``Type?query``.
+
+    Raises:
+        ProblemError: the resource has another id, or a condition is not supported.
+    """
+    kind, stated, version = resource["resourceType"], str(resource.get("id", "")), _VERSION.fullmatch(if_match.strip())
+    if if_match and version is None:
+        raise ProblemError(400, "request.invalid", 'If-Match must be an ETag, such as W/"2"', field=IF_MATCH)
+    write = Write(if_version=int(version[1]) if version else 0)
+    if not name:
+        record = stated if RECORD_ID.fullmatch(stated) else ""
+        return write._replace(put="identifier", identifier=_identifier_in(query, 400, "identifier"), record=record)
+    if query:
+        raise ProblemError(400, "fhir.not_enforced", "an update has an id or a condition, not both")
+    is_of_server = bool(RECORD_ID.fullmatch(name))
+    # A sender who answers a question keeps its own id in the resource, so that the node knows it next time.
+    if stated != name and (not is_of_server or RECORD_ID.fullmatch(stated)):
+        raise ProblemError(400, "fhir.invalid", f"the resource must have the id {name[:64]}", field=f"{kind}.id")
+    return write._replace(put="id", record=name if is_of_server else "")
+
+
+def _is_said_to_be_new(header: str) -> bool:
+    """Read the header by which a sender answers that a resource is a record of its own.
+
+    Raises:
+        ProblemError: it is neither true nor false.
+    """
+    if (said := header.strip().lower()) not in ("", "true", "false"):
+        raise ProblemError(400, "request.invalid", "X-CareTrace-New must be true or false", field=NEW)
+    return said == "true"
+
+
+def _without_own_marks(resource: Resource) -> Resource:
+    """Remove id, version and time if they are this server's. The node would take them for the sender's."""
+    if not RECORD_ID.fullmatch(str(resource.get("id"))):
+        return resource
+    stated = next(iter(objects_in(resource, "meta")), {})
+    meta = {name: value for name, value in stated.items() if name not in ("versionId", "lastUpdated")}
+    return {name: value for name, value in (resource | {"id": None, "meta": meta or None}).items() if value is not None}
+
+
+def _identifier_in(query: Sequence[tuple[str, str]], status: int, field: str) -> str:
+    text = query[0][1] if [name for name, _ in query] == ["identifier"] else ""
+    if "|" not in text or text.endswith("|") or (field != IF_NONE_EXIST and COMMA.search(text)):
+        said = "&".join(f"{name}={value}" for name, value in query)[:200] or "nothing"
+        raise ProblemError(
+            status, "fhir.not_enforced", f"{said}: the condition must be identifier=SYSTEM|VALUE", field=field
+        )
+    return unescaped(text)
+
+
+# --- Single resources -------------------------------------------------------------------------------------------------
+
+UNCLEAR = "record.unclear"
+COMMIT_S = 30.0
+_LOOK_S = 5
+
+_HOW_TO_BE_PERMITTED = (
+    "the patient is registered at another hospital: ask them for a consent with the action correct, for this hospital"
+)
+
+
+_HOW_TO_ANSWER = (
+    "nothing was stored. If it is one of these records, send it by PUT {kind}/r-…; "
+    "if it is a record of its own, send it again with the header X-CareTrace-New: true"
+)
+_RESULTS = {
+    "different": "is a new record",
+    "moved": "was moved here from another patient's file",
+    "corrected": "is a new version",
+    "withdrawn": "withdraws the record",
+    "same": "was stored before",
+    "older": "was not stored, because the record has a later version or meets the condition",
+}
+
+
+class DepositResult(msgspec.Struct, frozen=True, kw_only=True):
+    """What the node has done with a resource. Without a ``transaction``, it has stored nothing.
+
+    ``record`` is the id of the version, ``first`` that of the first one, and ``amends`` that of the replaced one.
+    ``status`` is the outcome of the transaction, if the node has waited for it.
+    """
+
+    answer: str
+    record: str = ""
+    first: str = ""
+    version: int = 1
+    transaction: str = ""
+    amends: str = ""
+    moved_from: str = ""
+    status: str = ""
+    why: str = ""
+    guesses: tuple[str, ...] = ()
+
+    @property
+    def result(self) -> str:
+        """One word for what the resource was to its record."""
+        return "created" if self.answer == "different" else self.answer
+
+    @property
+    def replaced(self) -> str:
+        """The record or version that is no longer current; empty if there is none."""
+        return self.amends or self.moved_from
+
+    def words(self, kind: str) -> str:
+        """Say what was done."""
+        said = f"{self.result}: the {kind} {_RESULTS.get(self.answer, 'is stored')}"
+        return (
+            said
+            + (f"; it replaces {kind}/{self.replaced}" if self.replaced else "")
+            + (f" ({self.why})" if self.why else "")
+        )
+
+
+class _Facts(msgspec.Struct):
+    candidates: tuple[str, ...] = ()
+    entry: int | None = None
+
+
+class RefusedResourceError(ProblemError):
+    """The node refuses one resource of a request. The response lists the records that it may belong to."""
+
+    def __init__(self, problem: ProblemError, draft: "Draft", candidates: Sequence[str]) -> None:
+        """Repeat the node's refusal in FHIR's terms."""
+        hint = _HOW_TO_ANSWER.format(kind=draft.kind) if problem.code == UNCLEAR else hint_of(problem.code)
+        hint = "" if problem.code == "record.erased" else hint
+        super().__init__(
+            problem.status,
+            problem.code,
+            problem.detail,
+            field=draft.path,
+            hint=hint,
+            retry_after_s=problem.retry_after_s,
+        )
+        self.draft = draft
+        self._choices = [f"{draft.kind}/{each}" for each in candidates]
+
+    @override
+    def response(self, path: str = "") -> Response:
+        """Return an OperationOutcome with the question first, and an issue for each record."""
+        response = super().response(path)
+        if response.media_type != FHIR_MEDIA_TYPE:
+            return response
+        outcome = read_resource(bytes(response.body))
+        outcome["issue"] += [issue for each in self._choices for issue in information(each)["issue"]]
+        return reply(outcome, self.status, {"retry-after": str(self.retry_after_s)} if self.retry_after_s else None)
+
+
+class _DepositResults(msgspec.Struct, frozen=True):
+    records: list[DepositResult]
+
+
+class _Pairings(msgspec.Struct, frozen=True):
+    pairings: list[Pairing]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Draft:
+    """A resource that is ready to be stored.
+
+    ``path`` is its place in a Bundle, and ``url`` its ``fullUrl`` there.
+    """
+
+    resource: Resource
+    patient: Patient
+    filed: Classification
+    write: Write
+    path: str = ""
+    url: str = ""
+    pairing: Pairing | None = None
+
+    @property
+    def kind(self) -> str:
+        """The resource's type."""
+        return str(self.resource["resourceType"])
+
+    def warning(self, made: DepositResult) -> str:
+        """Say that a document is missing, was not looked into, or was not compared with its patient; else nothing."""
+        missing = ["the document itself is missing: send it in attachment.data"] if self.filed.missing else []
+        uncompared = [NOT_COMPARED] if NOT_COMPARED in made.guesses else []
+        return "; ".join((*missing, *filter(is_about_unread, self.filed.guesses), *uncompared))
+
+    def words(self, made: DepositResult) -> str:
+        """Say what was done with it."""
+        return "; ".join(filter(None, (made.words(self.kind), self.warning(made))))
+
+    def stated(self, name: str = "") -> StatedRecord:
+        """Return it as the node takes it. Later resources of a request refer to it by ``name``."""
+        write, is_conditional = self.write, self.write.put == "identifier"
+        identifier = write.identifier or next(iter(identifiers_of(self.resource)), "")
+        return StatedRecord(
+            content=write_json(self.resource),
+            category=",".join(self.filed.categories),
+            sensitivity=self.filed.labels,
+            date=self.filed.days or "",
+            guessed=self.filed.guessed_labels,
+            source=f"{self.kind}?identifier={identifier}" if identifier else "",
+            unless_named=bool(write.identifier and not write.put),
+            name=name,
+            url=self.url,
+            put=write.put,
+            target=write.identifier if is_conditional else "",
+            record="" if is_conditional else write.record,
+            new=write.is_new,
+            if_version=write.if_version,
+            pairing=self.pairing,
+        )
+
+    def answered(self, made: DepositResult) -> tuple[int, str, str]:
+        """Return the status of the answer, the resource's id, and the address of its version.
+
+        An update keeps the id. Only documents have an id for each version, as a correction by POST has.
+        """
+        is_created = made.answer in ("different", "moved") if self.write.put else bool(made.transaction)
+        name = made.record
+        if self.write.put and self.kind != DOCUMENT and not is_created:
+            name = self.write.record or made.first
+        return 201 if is_created else 200, name, f"{self.kind}/{name}/_history/{made.version}"
+
+
+async def store_record(patients: RecentPatients, asked: FhirRequest) -> Response:
+    """Create or update a record of the resource's patient, and answer once the ledger has registered it."""
+    (resource,) = await with_thread(asked.body, lambda: checked({asked.kind: read_resource(asked.body, asked.kind)}))
+    if asked.interaction == "update":
+        query = [pair for pair in asked.search.given if pair[0] not in OF_EVERY_READ]
+        write = _read_update(resource, asked.id, query, asked.headers.get(IF_MATCH, ""))
+    else:
+        write = _read_create(asked.headers.get(IF_NONE_EXIST, ""))
+    is_new = _is_said_to_be_new(asked.headers.get(NEW, ""))
+
+    async def store(patient: Patient) -> tuple[Draft, DepositResult]:
+        drafted = partial(_drafted, asked, resource, patient, _names_of(asked, patient), write)
+        if len(asked.body) <= INLINE_BYTES_MAX and _node_classifies(asked, resource):
+            draft = drafted(by_node=True)
+        else:
+            draft = await trio.to_thread.run_sync(drafted)
+        await _check_id(asked, draft)
+        return draft, await (_deposit_as_new(asked, draft) if is_new else _deposit_one(asked, draft, _LOOK_S))
+
+    subject = resource.get(subject_of(asked.kind))
+    if len(asked.body) <= INLINE_BYTES_MAX:
+        draft, made = await patients.use(asked, subject, store)
+    else:  # A large resource must not be sent twice.
+        draft, made = await store(await patient_of(asked, subject))
+    await _await_commit(asked, made)
+    status, name, location = draft.answered(made)
+    stated = next(iter(objects_in(resource, "meta")), {})
+    meta = {each: value for each, value in stated.items() if each != "lastUpdated"} | {"versionId": str(made.version)}
+    meta |= {"lastUpdated": show_time_ms(asked.now_ms)} if made.transaction else {}
+    headers = {"location": f"{asked.base}/{location}", "x-caretrace-result": made.result, **version_headers(meta)}
+    headers |= {"x-caretrace-replaces": f"{asked.kind}/{made.replaced}"} if made.replaced else {}
+    # A header may have only printable ASCII, and the reason of a parser may quote the file.
+    headers |= {"x-caretrace-warning": re.sub(r"[^ -~]", "?", warning)} if (warning := draft.warning(made)) else {}
+    kept = resource | {"id": name, "meta": meta, subject_of(asked.kind): draft.patient.reference}
+    return created(asked, kept, status, headers, draft.words(made))
+
+
+async def _deposit_as_new(asked: FhirRequest, draft: Draft) -> DepositResult:
+    """Store a resource as a record of its own. An update that clearly names its record still replaces that."""
+    if draft.write.put:
+        try:
+            return await _deposit_one(asked, draft)
+        except RefusedResourceError as error:
+            if error.code != UNCLEAR:
+                raise
+    return await _deposit_one(asked, replace(draft, write=draft.write._replace(is_new=True)))
+
+
+async def _check_id(asked: FhirRequest, draft: Draft) -> None:
+    """Check that a conditional update finds the record whose id its resource has, if that is an id of this server.
+
+    Raises:
+        ProblemError: it finds another record, or none.
+    """
+    if draft.write.put != "identifier" or not draft.write.record:
+        return
+    by_id = replace(draft, write=Write(put="id", record=draft.write.record))
+    found, named = [(await _deposit_together(asked, {"": each}, is_dry=True))[0] for each in (draft, by_id)]
+    if found.answer == "different" or found.first != named.first:
+        detail = f"{draft.write.identifier} is not the identifier of {draft.kind}/{draft.write.record}"
+        raise ProblemError(400, "fhir.invalid", detail, field=f"{draft.path or draft.kind}.id")
+
+
+def _names_of(asked: FhirRequest, patient: Patient, entries: Mapping[str, str] | None = None) -> PatientNames:
+    """Return all names that a resource may use for its patient; ``entries`` is the rest of its Bundle."""
+    numbers = {(system, value) for system, _, value in (number.rpartition("|") for number in patient.numbers)}
+    ids = frozenset({patient.id}) if patient.id else frozenset[str]()
+    urls = frozenset(f"{asked.base}/Patient/{each}" for each in ids)
+    return PatientNames(ids, urls, frozenset({*numbers, (URI_SYSTEM, patient.patient)}), entries or {})
+
+
+def _node_classifies(asked: FhirRequest, resource: Resource) -> bool:
+    """Tell whether the node's classification is enough. The gateway needs its own for warnings about attachments."""
+    return asked.about.classifies and holds_nothing(resource)
+
+
+def _drafted(
+    asked: FhirRequest,
+    resource: Resource,
+    patient: Patient,
+    names: PatientNames,
+    write: Write,
+    labels: tuple[str, ...] = (),
+    *,
+    by_node: bool = False,
+) -> Draft:
+    """Check that a resource can be stored. Unless it is classified ``by_node``, this blocks, because it reads letters.
+
+    Raises:
+        ProblemError: it may be about another patient.
+    """
+    kind = str(resource["resourceType"])
+    # Name the patient by DID: at another hospital, Patient/17 is another person.
+    called, person = resource[subject_of(kind)].get("reference"), person_reference(patient.patient)
+    written = {**_without_own_marks(resource), subject_of(kind): person}
+    if "contained" in resource and names.judge({"reference": called}, {}) != "this":
+        # Resources within this one call the patient as this one does, such as by an entry of the Bundle.
+        written["contained"] = with_references(resource["contained"], {called: person})
+    try:
+        if by_node:
+            require_subject(in_r4(written), names, {})
+            filed = Classification(categories=(BY_CONTENT,))
+        else:
+            year_max = datetime.fromtimestamp(asked.now_ms / 1000, UTC).year + 1
+            filed = classify(written, names, year_max, StatedFacts(labels=labels))
+    except FhirError as error:
+        raise ProblemError(422, error.code, str(error), field=error.field) from None
+    return Draft(resource=written, patient=patient, filed=filed, write=write)
+
+
+async def _deposit_one(asked: FhirRequest, draft: Draft, wait_s: int | None = None) -> DepositResult:
+    """Send a resource of any size to the node, which waits up to ``wait_s`` for the ledger.
+
+    Raises:
+        ProblemError: the node refuses it.
+    """
+    stated = msgspec.structs.asdict(replace(draft, pairing=None).stated())
+    query: Json = {name: "true" if value is True else value for name, value in stated.items() if value}
+    query |= {"once": "true", "wait": wait_s}
+    return decoded(await _send(asked, [draft], query, query.pop("content"), OCTETS), DepositResult)
+
+
+async def _deposit_together(
+    asked: FhirRequest, drafts: Mapping[str, Draft], *, is_dry: bool = False
+) -> Sequence[DepositResult]:
+    """Send resources of one patient to the node together. Later ones refer to earlier ones by the keys of ``drafts``.
+
+    The node decides about all of them before it stores any. With ``is_dry`` it only decides.
+
+    Raises:
+        ProblemError: the node refuses one of them.
+    """
+    listed = list(drafts.values())
+    query = {"several": "true", "dry_run": "true" if is_dry else None}
+    body = msgspec.msgpack.encode([draft.stated(name) for name, draft in drafts.items()])
+    return decoded(await _send(asked, listed, query, body, MSGPACK), _DepositResults).records
+
+
+async def _send(asked: FhirRequest, drafts: Sequence[Draft], query: Query, body: bytes, media_type: str) -> Answer:
+    patient = drafts[0].patient
+    stamp = patient_stamp(patient.patient, patient.id, patient.numbers) if patient.is_remembered else ""
+    query = {**query, "patient": "" if stamp else patient.patient, "stamp": stamp, "number": list(patient.named_by)}
+    at_once = AT_ONCE_MAX if asked.who.is_person else WRITES_AT_ONCE_MAX
+    answer = await asked.node.send(asked.token, "POST", "/v1/records", query, body, media_type, at_once=at_once)
+    if answer.status < 300:
+        return answer
+    problem = refusal(answer)
+    facts = _Facts() if problem.code == "node.bad_answer" else decoded(answer, _Facts)
+    if facts.entry is None or not 0 <= facts.entry < len(drafts):
+        raise problem
+    raise RefusedResourceError(problem, drafts[facts.entry], facts.candidates)
+
+
+async def _await_commit(asked: FhirRequest, made: DepositResult) -> None:
+    """Wait until the ledger has registered a record.
+
+    Raises:
+        ProblemError: the ledger refuses the record, or has not decided in time (504). The client can send it again:
+            nothing is added twice.
+    """
+    if not made.transaction:
+        return
+    deadline, outcome = trio.current_time() + COMMIT_S, {"status": made.status} if made.status else Json()
+    while not outcome:
+        try:
+            outcome = await asked.get(f"/v1/transactions/{made.transaction}", Json, wait=_LOOK_S)
+        except ProblemError as problem:
+            if problem.code != "tx.not_committed" or trio.current_time() > deadline:
+                raise
+    if outcome.get("status") != "ok":
+        code = str(outcome.get("status"))
+        hint = _HOW_TO_BE_PERMITTED if code == "record.not_permitted" else hint_of(code)
+        raise ProblemError(409, code, "the ledger refused the record", hint=hint)
+
+
+# --- Transactions and batches -----------------------------------------------------------------------------------------
+# The gateway and the node check a whole transaction before anything is stored. References between entries become
+# references to records. The ledger registers up to 50 new records of one patient together, so it adds all or none of
+# them. Each entry of a batch succeeds or fails by itself.
+
+ENTRIES_MAX = 500
+_STATED_BYTES = 8 << 10
+"""Space for the metadata that goes with each resource of a group."""
+_ENTRY_URN = "urn:caretrace:entry:"
+"""Begins references to entries whose records have no ids yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One entry of a Bundle. Other entries refer to it by ``names``: its ``fullUrl``, and its type and id."""
+
+    place: int
+    resource: Resource
+    names: tuple[str, ...]
+    write: Write
+    url: str
+
+    @property
+    def kind(self) -> str:
+        """The resource's type."""
+        return str(self.resource["resourceType"])
+
+    @property
+    def in_bundle(self) -> BundleEntry:
+        """The resource with its names."""
+        own = next((name for name in self.names if name.startswith(f"{self.kind}/")), "")
+        return BundleEntry(self.kind, write_json(self.resource), next((n for n in self.names if n != own), None), own)
+
+
+@dataclass(frozen=True, slots=True)
+class _Part:
+    """An entry in the form that ``file_parts`` requires."""
+
+    type: str
+    content: bytes
+    source: str | None
+    name: str
+    filed: Classification
+
+
+class _StoredEntries(NamedTuple):
+    """The responses to entries by their positions, and the records that the ledger still has to register."""
+
+    responses: dict[int, Json]
+    made: Sequence[DepositResult] = ()
+
+
+async def transact(asked: FhirRequest) -> Response:
+    """Store the resources of a transaction or a batch, and answer once the ledger has registered them."""
+    # A large Bundle takes seconds. Use threads, so that others get their answers meanwhile.
+    kind, listed, labels = await trio.to_thread.run_sync(_read_bundle, asked.body)
+    if kind == "batch":
+        responses = await _batch(asked, dict(enumerate(listed)), labels)
+    else:
+        stored = await _store_entries(asked, dict(enumerate(listed)), labels)
+        await _await_commits(asked, stored)
+        responses = stored.responses
+    shown = [{"response": responses[place]} for place in sorted(responses)]
+    return reply({"resourceType": "Bundle", "type": f"{kind}-response", "entry": shown})
+
+
+async def _batch(asked: FhirRequest, listed: Mapping[int, object], labels: tuple[str, ...]) -> dict[int, Json]:
+    """Store each entry by itself. All are sent before the first is awaited, so that they share blocks."""
+    sent, responses = dict[int, _StoredEntries](), dict[int, Json]()
+    for place, entry in listed.items():
+        try:
+            sent[place] = await _store_entries(asked, {place: entry}, labels)
+        except ProblemError as problem:
+            responses[place] = _refused_entry(problem)
+    for place, stored in sent.items():
+        try:
+            await _await_commits(asked, stored)
+            responses |= stored.responses
+        except ProblemError as problem:
+            responses[place] = _refused_entry(problem)
+    return responses
+
+
+def _refused_entry(problem: ProblemError) -> Json:
+    return {"status": _status(problem.status), "outcome": read_resource(bytes(problem.response(FHIR_PATH).body))}
+
+
+def _status(code: int) -> str:
+    return f"{code} {HTTPStatus(code).phrase}"
+
+
+async def _await_commits(asked: FhirRequest, stored: _StoredEntries) -> None:
+    for each in {each.transaction: each for each in stored.made}.values():
+        await _await_commit(asked, each)
+
+
+async def _store_entries(asked: FhirRequest, sent: Mapping[int, object], labels: tuple[str, ...]) -> _StoredEntries:
+    """Check entries as a whole, and send them to the node. ``labels`` are those of the Bundle."""
+    entries, documents = await trio.to_thread.run_sync(lambda: _with_parts(_read_entries(asked, sent)))
+    listed = [entry for entry in entries if entry.kind == "Patient"]
+    found = await patients_of_entries(asked, [(entry.resource, entry.names) for entry in listed])
+    patients = {name: patient for entry, patient in zip(listed, found, strict=True) for name in entry.names}
+    people = {entry.place: _person(entry) for entry in entries if entry.kind in PEOPLE_AND_PLACES - {"Patient"}}
+    people |= {entry.place: _patient(patient) for entry, patient in zip(listed, found, strict=True)}
+    references = {
+        name: people[entry.place].reference for entry in entries if entry.place in people for name in entry.names
+    }
+    records = [entry for entry in entries if entry.place not in people]
+    order = await trio.to_thread.run_sync(_referred_first, records)
+    # In a ring, an entry refers to one that follows it. The node knows that one by its own name.
+    typed = {name: {"reference": name, "type": entry.kind} for entry in records for name in entry.names}
+    drafts = await _drafts(asked, records, references, patients, labels)
+    references |= typed
+    groups = list(_groups(asked, order, drafts))
+    if len(groups) > 1:
+        drafts |= await _paired(asked, records, drafts, references)
+    await _check_groups(asked, groups, drafts, dict(references))
+    made = dict[int, DepositResult]()
+    for group in groups:
+        made |= await _deposit_group(asked, group, drafts, references)
+    answers = {entry.place: _answered(drafts[entry.place], made[entry.place]) for entry in records}
+    answers |= {place: _answered_person(person) for place, person in people.items()}
+    for place, whole in documents.items():
+        location = {"location": f"Binary/{made[whole].record}"} if _kind_in(sent[place]) == "Binary" else {}
+        answers[place] = {"status": answers[whole]["status"], **location}
+    return _StoredEntries(answers, list(made.values()))
+
+
+async def _paired(
+    asked: FhirRequest, records: Sequence[Entry], drafts: Mapping[int, Draft], references: Mapping[str, Json]
+) -> dict[int, Draft]:
+    """Let the node see all entries of a patient before it gets them in groups, as it does for an import."""
+    named, files = dict(references), defaultdict[str, list[int]](list)
+    for entry in records:
+        named |= _referring(entry, f"{_ENTRY_URN}{entry.place}")
+        files[drafts[entry.place].patient.patient].append(entry.place)
+
+    def packed(places: Sequence[int]) -> bytes:
+        contents = (write_json(with_references(drafts[each].resource, named)) for each in places)
+        resources = zip(places, map(parse_resource, contents), strict=True)
+        return msgspec.msgpack.encode([facts_of(resource, url=drafts[each].url) for each, resource in resources])
+
+    found = dict[int, Draft]()
+    for patient, places in files.items():
+        body = await trio.to_thread.run_sync(packed, places)
+        answer = await asked.node.send(asked.token, "POST", "/v1/record-pairings", {"patient": patient}, body, MSGPACK)
+        if answer.status >= 300:
+            raise refusal(answer)
+        pairings = zip(places, decoded(answer, _Pairings).pairings, strict=True)
+        found |= {place: replace(drafts[place], pairing=pairing) for place, pairing in pairings}
+    return found
+
+
+def _kind_in(entry: object) -> object:
+    return objects_in(entry, "resource")[0]["resourceType"]
+
+
+async def _check_groups(
+    asked: FhirRequest, groups: Sequence[Sequence[Entry]], drafts: dict[int, Draft], references: dict[str, Json]
+) -> None:
+    """Have the node decide about all groups before it stores the first.
+
+    With the header X-CareTrace-New, the entries about which it asks are marked as new in ``drafts``.
+
+    Raises:
+        ProblemError: it would refuse an entry.
+    """
+    answers_questions = _is_said_to_be_new(asked.headers.get(NEW, ""))
+    for draft in drafts.values():
+        await _check_id(asked, draft)
+    for group in groups if answers_questions or len(groups) > 1 else ():
+        # The node decides about a very large resource only when it stores it.
+        while len(group) > 1 or _size_bytes(drafts[group[0].place]) <= _bytes_max(asked):
+            try:
+                await _deposit_group(asked, group, drafts, references, is_dry=True)
+                break
+            except RefusedResourceError as error:
+                if not answers_questions or error.code != UNCLEAR or error.draft.write.is_new:
+                    raise
+                (place,) = (each.place for each in group if drafts[each.place].path == error.draft.path)
+                drafts[place] = replace(drafts[place], write=error.draft.write._replace(is_new=True))
+
+
+def _size_bytes(draft: Draft) -> int:
+    return len(write_json(draft.resource)) + _STATED_BYTES
+
+
+def _bytes_max(asked: FhirRequest) -> int:
+    return min(STATED_BYTES_MAX, asked.about.record_bytes_max)
+
+
+def _groups(asked: FhirRequest, order: Sequence[Entry], drafts: Mapping[int, Draft]) -> Iterator[list[Entry]]:
+    """Split entries into groups that the node accepts in one request: one patient, limited number and size."""
+    group, size_bytes = list[Entry](), 0
+    for entry in order:
+        draft = drafts[entry.place]
+        its_bytes = _size_bytes(draft)
+        is_full = len(group) == REGISTERED_MAX or size_bytes + its_bytes > _bytes_max(asked)
+        if group and (is_full or drafts[group[0].place].patient != draft.patient):
+            yield group
+            group, size_bytes = [], 0
+        group.append(entry)
+        size_bytes += its_bytes
+    if group:
+        yield group
+
+
+async def _deposit_group(
+    asked: FhirRequest,
+    group: Sequence[Entry],
+    drafts: Mapping[int, Draft],
+    references: dict[str, Json],
+    *,
+    is_dry: bool = False,
+) -> dict[int, DepositResult]:
+    """Send entries to the node together, and return their records by position in the Bundle.
+
+    ``references`` maps the names of earlier entries to their records. The new records are added to it.
+    """
+    written = await trio.to_thread.run_sync(_with_references, group, drafts, references)
+    # A single record may be larger than a whole group.
+    first = drafts[group[0].place]
+    if len(group) == 1 and not is_dry and (first.pairing is None or _size_bytes(first) > _bytes_max(asked)):
+        deposited: Sequence[DepositResult] = [await _deposit_one(asked, next(iter(written.values())))]
+    else:
+        deposited = await _deposit_together(asked, written, is_dry=is_dry)
+    for entry, each in zip(group, deposited, strict=True):
+        if each.record:
+            references |= _referring(entry, f"{RECORD_URN}{each.first}")
+    return {entry.place: each for entry, each in zip(group, deposited, strict=True)}
+
+
+def _with_references(
+    group: Sequence[Entry], drafts: Mapping[int, Draft], references: dict[str, Json]
+) -> dict[str, Draft]:
+    """Return the drafts of a group by the names that later entries call them, which are added to ``references``."""
+    written = dict[str, Draft]()
+    for entry in group:
+        draft, urn = drafts[entry.place], f"{_ENTRY_URN}{entry.place}"
+        written[urn] = replace(draft, resource=with_references(draft.resource, references))
+        references |= _referring(entry, urn)
+    return written
+
+
+def _referring(entry: Entry, urn: str) -> dict[str, Json]:
+    """Return the reference to an entry, under each of its names."""
+    reference: Json = {"reference": urn, "type": entry.kind}
+    return dict.fromkeys(entry.names, reference)
+
+
+def _read_bundle(body: bytes) -> tuple[str, list[object], tuple[str, ...]]:
+    """Return the type and the entries of a Bundle, and the labels that each entry gets from it."""
+    bundle = read_resource(body, "Bundle")
+    if bundle.get("type") not in ("transaction", "batch"):
+        detail = f"Bundles of the type {bundle.get('type')} are not supported; send a transaction or a batch"
+        raise ProblemError(400, "fhir.not_enforced", detail, field="Bundle.type")
+    listed = bundle.get("entry", [])
+    if not isinstance(listed, list) or not 0 < len(listed) <= ENTRIES_MAX:
+        raise ProblemError(400, "fhir.invalid", f"a Bundle must have 1 to {ENTRIES_MAX} entries", field="Bundle.entry")
+    resources = (resource for entry in listed if isinstance(entry, dict) for resource in objects_in(entry, "resource"))
+    return bundle["type"], listed, tuple(bundle_labels(bundle.get("meta"), resources))
+
+
+def _read_entries(asked: FhirRequest, sent: Mapping[int, object]) -> list[Entry]:
+    entries, updated = [_read_entry(asked, *each) for each in sent.items()], set[tuple[str, object]]()
+    for entry in (each for each in entries if each.kind in RECORD_TYPES):
+        write, act = entry.write, "u" if entry.write.put else "c"
+        if not asked.who.may(entry.kind, act):
+            detail = f"the token does not permit {'updating' if write.put else 'creating'} {entry.kind} (scope {act})"
+            raise ProblemError(403, "token.scope", detail)
+        target = entry.kind, write.identifier or write.record or entry.resource.get("id")
+        if write.put and target in updated:
+            detail = "an earlier entry updates the same record; send each version in a transaction of its own"
+            raise ProblemError(400, "fhir.invalid", detail, field=f"Bundle.entry[{entry.place}].request")
+        updated |= {target} if write.put else set()
+    # Only the identifiers and names of people and places are stored.
+    kept = {entry.place: entry for entry in entries if entry.kind not in PEOPLE_AND_PLACES}
+    resources = checked({f"Bundle.entry[{place}].resource": entry.resource for place, entry in kept.items()})
+    written = dict(zip(kept, resources, strict=True))
+    return [replace(entry, resource=written.get(entry.place, entry.resource)) for entry in entries]
+
+
+def _read_entry(asked: FhirRequest, place: int, entry: object) -> Entry:
+    path = f"Bundle.entry[{place}]"
+    resource = entry.get("resource") if isinstance(entry, dict) else None
+    kind = resource.get("resourceType") if isinstance(resource, dict) else None
+    if not isinstance(entry, dict) or not isinstance(resource, dict) or not isinstance(kind, str):
+        raise ProblemError(400, "fhir.invalid", "each entry needs a resource", field=path)
+    if kind not in RECORD_TYPES and kind not in PEOPLE_AND_PLACES | PART_TYPES:
+        raise ProblemError(400, "fhir.not_enforced", f"a {kind} cannot be stored as a record", field=path)
+    try:
+        write = _read_request(asked, resource, next(iter(objects_in(entry, "request")), {}))
+    except ProblemError as problem:
+        raise ProblemError(problem.status, problem.code, problem.detail, field=f"{path}.request") from None
+    url = str(entry.get("fullUrl") or "")
+    # References may be relative to the server that the addresses name: http://ehr.example/fhir/Patient/17.
+    own_id = resource.get("id") or (url.rpartition(f"/{kind}/")[2] if f"/{kind}/" in url else "")
+    names = [each for each in (url, f"{kind}/{own_id}" if own_id else "") if each]
+    # An address at this server says nothing about the system that the resource comes from.
+    return Entry(place, resource, tuple(names), write, "" if url.startswith(f"{asked.base}/") else url)
+
+
+def _read_request(asked: FhirRequest, resource: Resource, request: Json) -> Write:
+    kind, method, url = resource["resourceType"], request.get("method"), str(request.get("url"))
+    address, _, query = url.removeprefix(asked.base).removeprefix("/").partition("?")
+    stated, _, name = address.partition("/")
+    if stated != kind or "/" in name or (method != "PUT" and (method != "POST" or name or query)):
+        detail = f"{method} {url[:200]}: only POST {kind}, PUT {kind}/ID and PUT {kind}?identifier= are supported here"
+        raise ProblemError(400, "fhir.not_enforced", detail)
+    unfit = {"ifModifiedSince", "ifNoneMatch", "ifNoneExist" if method == "PUT" else "ifMatch"}
+    if conditions := sorted(request.keys() & unfit):
+        raise ProblemError(400, "fhir.not_enforced", f"{', '.join(conditions)} is not supported with {method}")
+    if kind not in RECORD_TYPES:
+        return Write()
+    if method == "POST":
+        return _read_create(str(request.get("ifNoneExist", "")))
+    return _read_update(resource, name, parse_qsl(query, keep_blank_values=True), str(request.get("ifMatch", "")))
+
+
+def _with_parts(entries: Sequence[Entry]) -> tuple[list[Entry], dict[int, int]]:
+    """Insert each Binary and Medication into the resources that refer to it.
+
+    Returns the other entries, and for the position of each part that of an entry that now contains it.
+    """
+    if not any(entry.kind in PART_TYPES for entry in entries):
+        return [*entries], {}
+    records = [entry for entry in entries if entry.kind not in PEOPLE_AND_PLACES]
+    try:
+        done = insert_parts([entry.in_bundle for entry in records])
+    except FhirError as error:
+        raise ProblemError(422, error.code, str(error), field=error.field) from None
+    wholes = {records[part].place: records[whole].place for part, whole in done.wholes.items()}
+    for entry in records:
+        if entry.kind in PART_TYPES and entry.place not in wholes:
+            detail = f"no resource of a transaction refers to this {entry.kind}, so its patient is unknown"
+            raise ProblemError(422, "fhir.not_enforced", detail, field=f"Bundle.entry[{entry.place}]")
+    written = {records[place].place: read_resource(content) for place, content in done.contents.items()}
+    kept = (entry for entry in entries if entry.place not in wholes)
+    return [replace(entry, resource=written.get(entry.place, entry.resource)) for entry in kept], wholes
+
+
+class _Person(NamedTuple):
+    """A person or place in the Bundle: the reference for records, and the location of the resource on this server."""
+
+    reference: Json
+    location: str = ""
+
+
+def _person(entry: Entry) -> _Person:
+    named: Json = {"type": entry.kind, "display": _name(entry.resource)}
+    listed = objects_in(entry.resource, "identifier")
+    return _Person(named | ({"identifier": listed[0]} if listed else {}))
+
+
+def _patient(patient: Patient) -> _Person:
+    return _Person(person_reference(patient.patient), f"Patient/{patient.id}" if patient.id else "")
+
+
+def _name(resource: Resource) -> str:
+    name = resource.get("name")
+    if isinstance(name, str):
+        return name
+    for each in objects_in(resource, "name"):
+        given = each.get("given")
+        words = [*(given if isinstance(given, list) else []), each.get("family")]
+        return str(each.get("text") or " ".join(str(word) for word in words if word)) or "unknown"
+    return "unknown"
+
+
+async def _drafts(
+    asked: FhirRequest,
+    records: Sequence[Entry],
+    references: Mapping[str, Json],
+    patients: Mapping[str, Patient],
+    labels: tuple[str, ...],
+) -> dict[int, Draft]:
+    """Check every record, and decide how it is filed. Parts are filed as strictly as the whole.
+
+    Entries that refer to no other entry have nothing to pass on, so the node alone can classify them.
+    """
+    entries = {name: entry.kind for entry in records for name in entry.names}
+    known = dict[str, Patient]()
+    stated = []
+    for entry in records:
+        subject = entry.resource.get(subject_of(entry.kind))
+        text = write_json(subject).decode()
+        if text not in known:
+            listed = patients.get(str(subject.get("reference"))) if isinstance(subject, dict) else None
+            known[text] = listed or await patient_of(asked, with_references(subject, references))
+        patient = known[text]
+        stated.append((asked, entry.resource, patient, _names_of(asked, patient, entries), entry.write, labels))
+
+    def drafted() -> list[Draft]:
+        named, others = [entry.in_bundle for entry in records], {*entries, *references} - {*patients}
+        if not labels and not any(refers_to(each.content, others) for each in named):
+            return [_drafted(*each, by_node=_node_classifies(asked, each[1])) for each in stated]
+        drafts = [_drafted(*each) for each in stated]
+        filed = file_parts([_Part(*each, draft.filed) for each, draft in zip(named, drafts, strict=True)])
+        return [replace(draft, filed=each) for draft, each in zip(drafts, filed, strict=True)]
+
+    return {
+        entry.place: replace(draft, path=f"Bundle.entry[{entry.place}].resource", url=entry.url)
+        for entry, draft in zip(records, await trio.to_thread.run_sync(drafted), strict=True)
+    }
+
+
+def _referred_first(entries: Sequence[Entry]) -> list[Entry]:
+    """Sort entries so that each follows those that it refers to, because their records need ids first."""
+    return [entries[place] for place in referred_first([entry.in_bundle for entry in entries])]
+
+
+def _answered(draft: Draft, made: DepositResult) -> Json:
+    status, name, versioned = draft.answered(made)
+    # Programs use the location of a create as a reference, so it has no version.
+    location = versioned if draft.write.put else f"{draft.kind}/{name}"
+    outcome = (
+        {} if made.answer == "different" and not draft.warning(made) else {"outcome": information(draft.words(made))}
+    )
+    return {"status": _status(status), "location": location, "etag": f'W/"{made.version}"', **outcome}
+
+
+def _answered_person(person: _Person) -> Json:
+    # People and places are not stored as records. Other records contain their names and identifiers.
+    return {"status": "200 OK"} | ({"location": person.location} if person.location else {})

@@ -1,0 +1,603 @@
+"""What the gateway's subjects share to read a FHIR request and to write its response.
+
+``FhirRequest`` is one request with its caller. The sections before it read and write resources, rewrite their
+references for a reader, and apply search parameters.
+"""
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from decimal import Decimal
+from email.utils import format_datetime
+from typing import Any, NoReturn, TypeVar, TypeVarTuple
+from urllib.parse import parse_qsl, unquote, urlencode
+
+import msgspec
+import trio
+from starlette.responses import Response
+from typing_extensions import override
+
+from caretrace.keys.did import is_did
+from caretrace.protocol.ids import DIGIT, IdKind
+from node.formats.analysis.classification import is_withdrawn
+from node.formats.analysis.identity_keys import RECORD_URN, without_version
+from node.formats.fhir.elements import (
+    FAULTS_MAX,
+    R4_TYPES,
+    URI_SYSTEM,
+    FhirError,
+    faults_in,
+    once_each,
+    operation_outcome,
+    values_at,
+    without_empty,
+)
+from node.formats.fhir.file_formats import as_utf8
+from node.formats.fhir.search import PAGE
+from node.hospital.sso.schemas import Configuration, Who
+from node.servers.api.responses import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, words_of
+from node.servers.gateway.capabilities import PAGE_LENGTH, PAGE_LENGTH_MAX, SUPPORTED
+from node.servers.gateway.large_records import LargeRecords
+from node.servers.gateway.token_socket import Answer, Sink, TokenSocket, refusal
+
+T = TypeVar("T")
+
+
+# --- Resources in JSON ------------------------------------------------------------------------------------------------
+# Numbers keep their digits: 7.10 stays 7.10.
+
+Resource = dict[str, Any]
+JSON_DEPTH_MAX = 64
+
+write_json = msgspec.json.Encoder(decimal_format="number").encode
+
+
+class InvalidResourceError(ProblemError):
+    """A resource is not valid R4. The response names each wrong element."""
+
+    def __init__(self, faults: Sequence[FhirError]) -> None:
+        """Refuse for these reasons."""
+        super().__init__(400, faults[0].code, str(faults[0]), field=faults[0].field)
+        self._faults = faults[:FAULTS_MAX]
+
+    @override
+    def response(self, path: str = "") -> Response:
+        """Return an OperationOutcome with an issue for each fault, for FHIR's paths."""
+        if not path.startswith(FHIR_PATH):
+            return super().response(path)
+        told = [operation_outcome(400, each.code, words_of(each.code), str(each), each.field) for each in self._faults]
+        outcome = told[0] | {"issue": [issue for each in told for issue in each["issue"]]}
+        return Response(write_json(outcome), self.status, media_type=FHIR_MEDIA_TYPE)
+
+
+def read_resource(content: bytes, kind: str = "") -> Resource:
+    """Read a resource that a client sent; with ``kind`` it must be of this type.
+
+    Raises:
+        ProblemError: it is not a resource in JSON, or an object has a name twice, which programs read differently.
+    """
+    try:
+        found = json.loads(
+            as_utf8(content)[0], parse_float=Decimal, parse_constant=_no_number, object_pairs_hook=once_each
+        )
+    except FhirError as error:
+        raise ProblemError(400, error.code, str(error), field=error.field) from None
+    except (ValueError, RecursionError) as error:
+        raise ProblemError(400, "request.invalid", f"the body is not JSON: {str(error)[:200]}") from None
+    stated = found.get("resourceType") if isinstance(found, dict) else None
+    if not isinstance(stated, str) or (kind and stated != kind):
+        raise ProblemError(
+            400, "fhir.invalid", f"the body must be a {kind or 'resource'}, not {stated or 'other JSON'}"
+        )
+    _check_depth(found)
+    return dict(found)
+
+
+def checked(resources: Mapping[str, Resource]) -> list[Resource]:
+    """Validate resources, and return them without empty elements. The keys are their paths, for error messages.
+
+    Raises:
+        InvalidResourceError: one of them is not valid R4.
+    """
+    kept = {path: without_empty(resource) for path, resource in resources.items()}
+    if faults := [fault for path, resource in kept.items() for fault in _faults(resource, path)]:
+        raise InvalidResourceError(faults)
+    return list(kept.values())
+
+
+def _faults(resource: Resource, path: str) -> list[FhirError]:
+    """Return what is not valid R4. A withdrawal may lack its code: it must not fail, or the wrong record stays."""
+    return [
+        each
+        for each in faults_in(resource, path)
+        if each.field != f"{path}.code" or "code" in resource or not is_withdrawn(resource)
+    ]
+
+
+def _no_number(text: str) -> NoReturn:
+    raise ValueError(f"{text} is not a number in JSON")
+
+
+def _check_depth(value: Any) -> None:
+    """Refuse resources that are nested deeper than any real one, because later steps are recursive."""
+    level = [value]
+    for _ in range(JSON_DEPTH_MAX):
+        level = [
+            inner
+            for each in level
+            if isinstance(each, dict | list)
+            for inner in (each.values() if isinstance(each, dict) else each)
+        ]
+        if not level:
+            return
+    raise ProblemError(400, "fhir.invalid", f"the resource is nested deeper than {JSON_DEPTH_MAX} levels")
+
+
+def reply(resource: Resource, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+    """Return a response with a resource. No proxy may cache it, because only this caller may see it."""
+    return Response(write_json(resource), status, {"cache-control": "no-store", **(headers or {})}, FHIR_MEDIA_TYPE)
+
+
+def version_headers(meta: Mapping[str, Any]) -> dict[str, str]:
+    """Return the headers that repeat a resource's version, and its time if that is known."""
+    headers = {"etag": f'W/"{meta["versionId"]}"'}
+    if "lastUpdated" in meta:
+        headers["last-modified"] = format_datetime(datetime.fromisoformat(meta["lastUpdated"]), usegmt=True)
+    return headers
+
+
+def objects_in(value: Any, key: str) -> list[dict[str, Any]]:
+    """Return the objects in a repeatable element, and leave out everything else."""
+    found = value.get(key) if isinstance(value, dict) else None
+    listed: Sequence[Any] = found if isinstance(found, list) else [found]
+    return [each for each in listed if isinstance(each, dict)]
+
+
+def identifiers_of(resource: Resource) -> list[str]:
+    """Return a resource's identifiers, each as ``system|value``."""
+    listed = [(each.get("system", ""), each.get("value")) for each in objects_in(resource, "identifier")]
+    return [f"{system}|{value}" for system, value in listed if isinstance(value, str) and isinstance(system, str)]
+
+
+def did_in(numbers: Sequence[str]) -> str | None:
+    """Return the DID among identifiers (``system|value``); None if there is none."""
+    values = [number.removeprefix(f"{URI_SYSTEM}|") for number in numbers]
+    return next((value for value in values if is_did(value)), None)
+
+
+def person_reference(did: str, local_id: str = "") -> Resource:
+    """Return a reference to a patient by DID, and by the Patient resource here if ``local_id`` is given."""
+    named: Resource = {"type": "Patient", "identifier": {"system": URI_SYSTEM, "value": did}}
+    return {"reference": f"Patient/{local_id}", **named} if local_id else named
+
+
+def with_references(value: Any, references: Mapping[str, Resource]) -> Any:
+    """Replace references by others, such as those to entries of a Bundle by references to their records."""
+    if isinstance(value, list):
+        return [with_references(each, references) for each in value]
+    if not isinstance(value, dict):
+        return value
+    named = references.get(value["reference"]) if isinstance(value.get("reference"), str) else None
+    kept = {name: with_references(each, references) for name, each in value.items() if name != "reference" or not named}
+    return kept | (named or {})
+
+
+# --- References -------------------------------------------------------------------------------------------------------
+# They are rewritten for each reader: at another hospital, Practitioner/17 is somebody else.
+
+MEMBER_URN = "urn:caretrace:member:"
+"""With a member's name, the system of identifiers that are references of that hospital's software."""
+RECORD_ID = re.compile(f"{IdKind.RECORD.prefix}{DIGIT}{{52}}")
+
+_AT_GATEWAY = re.compile(rf"(?:.*/)?([A-Z][A-Za-z]+)/({RECORD_ID.pattern})(?:/_history/\d+)?")
+_OF_SOURCE = re.compile(rf"/?Binary/(?!{RECORD_ID.pattern}).+")
+"""An attachment's address that is relative to its sender's server."""
+_OF_REFERENCE = frozenset({"id", "extension", "reference", "type", "identifier", "display", "_reference", "_display"})
+
+
+@dataclass(frozen=True, slots=True)
+class References:
+    """What a reader's gateway knows about the references of one resource.
+
+    ``source`` is the hospital that stored it; empty if that is the reader's own. ``kinds`` are the FHIR types of
+    records by their ids. ``known`` replaces references by their text, such as the source's name for the patient.
+    """
+
+    source: str
+    kinds: Mapping[str, str]
+    known: Mapping[str, Resource]
+
+    def rewritten(self, value: Any) -> Any:
+        """Return a resource or an element with references that mean at this server what they meant at the source."""
+        if isinstance(value, list):
+            return [self.rewritten(each) for each in value]
+        if not isinstance(value, dict):
+            return value
+        found = {name: self.rewritten(each) for name, each in value.items()}
+        text, url = found.get("reference"), found.get("url")
+        if isinstance(url, str) and url.startswith(RECORD_URN):
+            found["url"] = f"Binary/{url.removeprefix(RECORD_URN)}"
+        elif isinstance(url, str) and self.source and _OF_SOURCE.fullmatch(url):
+            found["url"] = f"{MEMBER_URN}{self.source}:{url}"
+        # Some elements with the name "reference" are addresses, not References.
+        return self._reference(found, text) if isinstance(text, str) and found.keys() <= _OF_REFERENCE else found
+
+    def _reference(self, found: Resource, text: str) -> Resource:
+        if text.startswith(RECORD_URN):
+            record = text.removeprefix(RECORD_URN)
+            # Every record has a DocumentReference, also one that is no FHIR resource.
+            return found | {"reference": f"{found.get('type') or self.kinds.get(record, 'DocumentReference')}/{record}"}
+        if at_gateway := _AT_GATEWAY.fullmatch(text):
+            return found | {"reference": f"{at_gateway[1]}/{at_gateway[2]}"}
+        rest = {name: each for name, each in found.items() if name not in ("reference", "_reference")}
+        if text in self.known:
+            return rest | self.known[text]
+        if not self.source or text.startswith(("#", "http://", "https://")):
+            return found
+        return self._logical(without_version(text)) | rest
+
+    def _logical(self, text: str) -> Resource:
+        """Return a reference that no server resolves: by an identifier, and in words."""
+        kind = re.split("[/?]", text)[0]
+        system, _, value = unquote(text.partition("?identifier=")[2]).partition("|")
+        if not system or not value:
+            system, value = URI_SYSTEM if text.startswith("urn:") else f"{MEMBER_URN}{self.source}", text
+        named = {"identifier": {"system": system, "value": value}, "display": f"{text} at {self.source}"}
+        return named | ({"type": kind} if kind in R4_TYPES else {})
+
+
+def untyped_records(value: Any) -> Iterator[str]:
+    """Yield the records that a resource refers to without saying their type."""
+    within = [value]
+    for each in within:
+        if isinstance(each, dict):
+            text = each.get("reference")
+            if isinstance(text, str) and text.startswith(RECORD_URN) and "type" not in each:
+                yield from filter(RECORD_ID.fullmatch, [text.removeprefix(RECORD_URN)])
+            within += each.values()
+        elif isinstance(each, list):
+            within += each
+
+
+# --- Searches ---------------------------------------------------------------------------------------------------------
+# Unsupported parameters are refused, never ignored.
+
+FORM = "application/x-www-form-urlencoded"
+_FORMATS = frozenset({"json", "application/json", "application/fhir+json"})
+_TOTALS = frozenset({"", "none", "estimate", "accurate"})
+_SUMMARIES = frozenset({"", "false", "data", "true", "count"})
+# The elements that R4 includes in summaries, and required ones, so that the resource stays valid.
+_IN_SUMMARY = {
+    "AllergyIntolerance": "identifier clinicalStatus verificationStatus type category criticality code patient "
+    "asserter",
+    "AuditEvent": "type subtype action recorded outcome outcomeDesc purposeOfEvent agent source",
+    "Condition": "identifier clinicalStatus verificationStatus code bodySite subject encounter onset[x] recordedDate "
+    "recorder asserter",
+    "Consent": "identifier status scope category patient dateTime performer organization sourceAttachment "
+    "sourceReference policy policyRule provision",
+    "DocumentReference": "masterIdentifier identifier status docStatus type category subject date author relatesTo "
+    "description securityLabel content context",
+    "MedicationRequest": "status intent priority doNotPerform reported[x] medication[x] subject authoredOn requester",
+    "Observation": "identifier basedOn partOf status code subject focus encounter effective[x] issued performer "
+    "value[x] hasMember derivedFrom component",
+    "Patient": "identifier active",
+}
+_ALWAYS = frozenset({"resourceType", "id", "meta", "implicitRules", "modifierExtension", "contained"})
+_SUBSETTED = {"system": "http://terminology.hl7.org/CodeSystem/v3-ObservationValue", "code": "SUBSETTED"}
+
+COMMA = re.compile(r"(?<!\\),")
+"""Separates alternatives. A value that contains a comma has a backslash before it."""
+_BAR = re.compile(r"(?<!\\)\|")
+_ESCAPED = re.compile(r"\\([$,|\\])")
+
+Filter = Callable[[Resource], bool]
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """A search of one type, with its parameters in their original order."""
+
+    kind: str
+    given: tuple[tuple[str, str], ...]
+
+    def get(self, name: str, default: str = "") -> str:
+        """Return the value of a parameter that is given once."""
+        return next((value for each, value in self.given if each == name), default)
+
+    def all(self, *names: str) -> list[str]:
+        """Return every value of these parameters."""
+        return [value for each, value in self.given if each in names]
+
+    def any_of(self, name: str) -> list[str]:
+        """Return the alternatives in a parameter, which commas separate.
+
+        Raises:
+            ProblemError: there are too many, because each is looked up by itself.
+        """
+        found = list(dict.fromkeys(each.replace("\\,", ",") for each in COMMA.split(self.get(name)) if each))
+        if len(found) > PAGE_LENGTH_MAX:
+            raise _not_applied(f"{name}: give at most {PAGE_LENGTH_MAX} values")
+        return found
+
+    @property
+    def length(self) -> int:
+        """Number of results on a page; 0 if the client wants only the total."""
+        return min(int(self.get("_count") or PAGE_LENGTH), PAGE_LENGTH_MAX)
+
+    @property
+    def page(self) -> str:
+        """Where the page begins; empty for the first one."""
+        return self.get(PAGE)
+
+    @property
+    def only_counts(self) -> bool:
+        """Whether the client wants only the total."""
+        return self.get("_summary") == "count" or self.length == 0
+
+    @property
+    def wants_total(self) -> bool:
+        """Whether the client wants the total, with or without the results."""
+        return self.only_counts or self.get("_total") in ("estimate", "accurate")
+
+    def person(self, *names: str) -> tuple[str, str] | None:
+        """Return the person that the search names; None if it names nobody.
+
+        The first text is ``identifier`` if the second one is an identifier, and empty if that is a reference.
+
+        Raises:
+            ProblemError: it names two people.
+        """
+        found = [
+            ("identifier" if name.endswith("identifier") else "", value)
+            for name, value in self.given
+            if name.partition(":")[0].partition(".")[0] in names
+        ]
+        if len(found) > 1:
+            raise _not_applied(f"{' and '.join(names)}: name one person, once")
+        return found[0] if found else None
+
+
+def read_search(kind: str, query: str, form: bytes = b"") -> Search:
+    """Read the parameters of a search from the URL, and from the body of a search by POST.
+
+    Raises:
+        ProblemError: the type does not support a parameter, or its value.
+    """
+    try:
+        given = [
+            pair
+            for text in (query, form.decode("ascii"))
+            for pair in parse_qsl(text, keep_blank_values=True, max_num_fields=100, errors="strict")
+        ]
+    except ValueError as error:
+        raise ProblemError(400, "request.invalid", f"the parameters cannot be read: {error}") from None
+    supported = SUPPORTED[kind]
+    if unknown := sorted({name for name, _ in given} - supported.parameters):
+        known = ", ".join(supported.searched) or "nothing"
+        raise _not_applied(f"{', '.join(unknown)}: a {kind} can be searched by {known}")
+    repeatable = {name for name, each in supported.searched.items() if each.type == "date"}
+    names = [name for name, _ in given]
+    if twice := sorted({name for name in names if names.count(name) > 1} - repeatable):
+        raise _not_applied(f"{', '.join(twice)}: give it once, with commas between alternatives")
+    # Many clients do not encode the + of a time zone, and it arrives as a space.
+    given = [(name, value.replace(" ", "+") if name in repeatable else value) for name, value in given]
+    search = Search(kind, tuple((name, value) for name, value in given if value or name == "_summary"))
+    _check_form(search)
+    return search
+
+
+def _check_form(search: Search) -> None:
+    count, order = search.get("_count", "1"), search.get("_sort")
+    if not (count.isascii() and count.isdecimal() and len(count) < 10):
+        raise ProblemError(400, "request.invalid", "_count must be a whole number", field="_count")
+    if order and order not in SUPPORTED[search.kind].orders:
+        raise _not_applied(f"_sort: a {search.kind} can be sorted by {', '.join(SUPPORTED[search.kind].orders)}")
+    check_format(search.get("_format", "json"))
+    if search.get("_total") not in _TOTALS:
+        raise _not_applied("_total must be none, estimate or accurate")
+    if search.get("_summary") not in _SUMMARIES:
+        raise _not_applied("_summary must be true, false, data or count")
+
+
+def check_format(wanted: str) -> None:
+    """Refuse any format but JSON, as ``_format`` names it.
+
+    Raises:
+        ProblemError: the client cannot read what it would get.
+    """
+    # Many clients do not encode the + of application/fhir+json, and it arrives as a space.
+    if wanted.partition(";")[0].strip().lower().replace(" ", "+") not in _FORMATS:
+        raise ProblemError(406, "http.not_acceptable", f"{wanted[:100]}: answers are JSON: application/fhir+json")
+
+
+def _not_applied(detail: str) -> ProblemError:
+    return ProblemError(400, "fhir.not_enforced", detail)
+
+
+def searchset(
+    base: str,
+    search: Search,
+    found: Sequence[Resource],
+    following: str = "",
+    total: int | None = None,
+    source: Resource | None = None,
+) -> Resource:
+    """Return one page of results; ``following`` is where the next one begins, and empty on the last page.
+
+    ``source`` is a Bundle of the node for the same search. Its ``meta`` says whether the node has limited the results.
+    """
+    asked = [pair for pair in search.given if pair[0] != PAGE]
+    url = f"{base}/{search.kind}?"
+    links = [{"relation": "self", "url": url + urlencode([*asked, *([(PAGE, search.page)] if search.page else [])])}]
+    if following:
+        links.append({"relation": "next", "url": url + urlencode([*asked, (PAGE, following)])})
+    answer: Resource = {"resourceType": "Bundle", "type": "searchset", "link": links}
+    if source and "meta" in source:
+        answer["meta"] = source["meta"]
+    if total is not None:
+        answer["total"] = total
+    is_short = search.get("_summary") == "true"
+    if found:  # FHIR has no empty lists.
+        answer["entry"] = [
+            {
+                "fullUrl": f"{base}/{each['resourceType']}/{each['id']}",
+                "resource": _summary_of(each) if is_short else each,
+                "search": {"mode": "match"},
+            }
+            for each in found
+        ]
+    return answer
+
+
+def _summary_of(resource: Resource) -> Resource:
+    """Return the summary of a resource."""
+    kept = _ALWAYS.union(_IN_SUMMARY[resource["resourceType"]].split())
+    choices = tuple(name.removesuffix("[x]") for name in kept if name.endswith("[x]"))
+    return subsetted({name: value for name, value in resource.items() if name in kept or name.startswith(choices)})
+
+
+def subsetted(resource: Resource) -> Resource:
+    """Tag a resource as incomplete. It then names no profiles, because it may not meet them."""
+    meta = {name: value for name, value in resource.get("meta", {}).items() if name != "profile"}
+    return resource | {"meta": meta | {"tag": [*meta.get("tag", ()), _SUBSETTED]}}
+
+
+def token_filter(wanted: str, *paths: str) -> Filter:
+    """Return a filter for tokens: ``code``, ``system|code``, ``|code`` or ``system|``, separated by commas."""
+    alternatives = [_token(each) for each in COMMA.split(wanted) if each]
+
+    def is_wanted(resource: Resource) -> bool:
+        said = [each for path in paths for value in values_at(resource, path) for each in _said(value)]
+        return any(
+            (system is None or found_system in (None, system)) and code in ("", found_code)
+            for system, code in alternatives
+            for found_system, found_code in said
+        )
+
+    return is_wanted
+
+
+def _token(text: str) -> tuple[str | None, str]:
+    *system, code = map(unescaped, _BAR.split(text, maxsplit=1))
+    return next(iter(system), None), code
+
+
+def unescaped(text: str) -> str:
+    """Return the value of a search without the backslashes that FHIR puts before some characters."""
+    return _ESCAPED.sub(r"\1", text)
+
+
+def _said(value: Any) -> list[tuple[str | None, str]]:
+    """Return a value's systems and codes. The system is None if R4 defines it for the element, such as a status."""
+    if not isinstance(value, dict):
+        return [(None, str(value))]
+    codings = objects_in(value, "coding") or [value]
+    return [(str(each.get("system", "")), str(each.get("code", each.get("value", "")))) for each in codings]
+
+
+def string_filter(wanted: str, path: str) -> Filter:
+    """Return a filter for texts that begin with a wanted value, in any letter case."""
+    beginnings = tuple(each.casefold() for each in wanted.split(","))
+    return lambda resource: any(str(value).casefold().startswith(beginnings) for value in values_at(resource, path))
+
+
+def all_of(filters: Iterable[Filter]) -> Filter:
+    """Return a filter that requires all of these filters."""
+    kept = tuple(filters)
+    return lambda resource: all(each(resource) for each in kept)
+
+
+# --- The request ------------------------------------------------------------------------------------------------------
+
+Json = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FhirRequest:
+    """A supported request with a valid token.
+
+    ``base`` is the server's address as the caller uses it. The names of ``headers`` are in lower case.
+    ``version`` is the one in the path, counted from 1.
+    """
+
+    node: TokenSocket
+    about: Configuration
+    base: str
+    token: str
+    who: Who
+    kind: str
+    id: str
+    search: Search
+    headers: Mapping[str, str]
+    now_ms: int
+    body: bytes = b""
+    version: int | None = None
+    interaction: str = ""
+    large: LargeRecords = field(default_factory=LargeRecords)
+
+    async def get(self, path: str, form: type[T], **query: object) -> T:
+        """Send a GET request to the node with the caller's token.
+
+        Raises:
+            ProblemError: the node refuses, or does not answer.
+        """
+        return await self.node.ask(self.token, "GET", path, form, query)
+
+    async def post(self, path: str, form: type[T], body: Any = None, **query: object) -> T:
+        """Send a POST request to the node with the caller's token.
+
+        Raises:
+            ProblemError: the node refuses, or does not answer.
+        """
+        return await self.node.ask(self.token, "POST", path, form, query, body)
+
+    async def fetch(self, path: str, sink: Sink | None = None, **query: object) -> Answer:
+        """Fetch bytes from the node with the caller's token. If there is a ``sink``, it gets them.
+
+        Raises:
+            ProblemError: the node refuses, or does not answer.
+        """
+        answer = await self.node.send(self.token, "GET", path, query, sink=sink)
+        if answer.status >= 300:
+            raise refusal(answer)
+        return answer
+
+
+INLINE_BYTES_MAX = 64 * 1024
+"""Up to this size, data is decrypted or parsed faster than a thread starts."""
+Arguments = TypeVarTuple("Arguments")
+
+
+async def with_thread(data: bytes, act: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Process data in a thread, or directly if it is small."""
+    if len(data) <= INLINE_BYTES_MAX:
+        return act(*arguments)
+    return await trio.to_thread.run_sync(act, *arguments)
+
+
+# --- The response to a write ------------------------------------------------------------------------------------------
+# The client chooses its form with ``Prefer: return=…``.
+
+_PREFERRED = re.compile(r"(?:^|[;,\s])return\s*=\s*\"?(minimal|OperationOutcome)\b")
+
+
+def created(
+    asked: FhirRequest, resource: Resource, status: int, headers: Mapping[str, str] | None = None, words: str = ""
+) -> Response:
+    """Return the stored resource, only its address, or an OperationOutcome that says in ``words`` what was done."""
+    about = {"location": f"{asked.base}/{resource['resourceType']}/{resource['id']}", **(headers or {})}
+    preferred = _PREFERRED.search(asked.headers.get("prefer", ""))
+    if preferred is None:
+        return reply(resource, status, about)
+    about["preference-applied"] = f"return={preferred[1]}"
+    if preferred[1] == "minimal":
+        return Response(status_code=status, headers={"cache-control": "no-store", **about})
+    return reply(information(words or f"{resource['resourceType']} is stored"), status, about)
+
+
+def information(words: str) -> Resource:
+    """Return an OperationOutcome that reports no error."""
+    issue = {"severity": "information", "code": "informational", "diagnostics": words}
+    return {"resourceType": "OperationOutcome", "issue": [issue]}

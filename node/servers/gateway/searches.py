@@ -1,0 +1,307 @@
+"""Searches a patient's records for callers who may read them, and lists records as DocumentReferences.
+
+The node names the permitted records in order, and the gateway opens and checks them. Each page continues behind the
+position of a record, so new records do not shift it.
+"""
+
+import re
+from dataclasses import dataclass, field, replace
+
+import msgspec
+import trio
+from starlette.responses import Response
+
+from caretrace.protocol.access import READS_MAX
+from caretrace.protocol.codes import CATEGORIES
+from node.formats.analysis.classification import is_withdrawn
+from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.search import ADDED, DATES, DOCUMENT, LETTERS, TOKENS, Timing, dates_of
+from node.hospital.sso.schemas import (
+    CANDIDATES_MAX,
+    Candidate,
+    CandidateRequest,
+)
+from node.servers.api.responses import ProblemError
+from node.servers.gateway.access import (
+    Reading,
+    Record,
+    find_candidates,
+    find_record,
+    find_to_read,
+    no_consent,
+    version_reply,
+)
+from node.servers.gateway.incomplete import SearchGaps, is_left_out
+from node.servers.gateway.people import Patient, patient_of, searched_patient
+from node.servers.gateway.requests import (
+    RECORD_ID,
+    FhirRequest,
+    Resource,
+    Search,
+    all_of,
+    objects_in,
+    reply,
+    searchset,
+    subsetted,
+    token_filter,
+)
+
+LOOK_S = 10.0
+"""How long a search opens records before it returns a page that is not full."""
+_PAGE = re.compile(rf"(-?\d{{1,16}})_({RECORD_ID.pattern})", re.ASCII)
+_ASK_FOR_WITHDRAWN = ("status", "verification-status", "_id", "identifier")
+_IN_LETTERS = ("category", "date", "identifier", "type")
+"""The parameters that are compared with a letter's own elements."""
+_NOT_READABLE = "the consent is for another purpose, or its reads are used up"
+_CODE_SYSTEM = "https://profiles.ihe.net/ITI/MHD/CodeSystem/MHDIdentifierType"
+
+Rank = tuple[int, str]
+
+
+@dataclass(slots=True)
+class _Result:
+    """The matches with their ranks, what is missing, and where the next page begins."""
+
+    gaps: SearchGaps
+    matches: list[tuple[Rank, Resource]] = field(default_factory=list)
+    following: Rank | None = None
+
+
+class RecordSearches:
+    """Answers searches for records, and reads their DocumentReferences."""
+
+    def __init__(self, reading: Reading) -> None:
+        """Open records with ``reading``."""
+        self._reading = reading
+
+    async def search(self, asked: FhirRequest) -> Response:
+        """Return a page of the records that match, and that the caller may read."""
+        search = asked.search
+        scans = [_Scan(self._reading, asked, *each) for each in (await _searched_patients(asked)).items()]
+        # Ids name at most a page of records, but possibly of several patients.
+        wants_all = search.wants_total or bool(search.get("_id"))
+        after, result = _read_page(search.page), _Result(SearchGaps(asked.kind))
+        for scan in scans:
+            await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
+        if result.gaps.refusal and not result.matches and not result.following:
+            raise result.gaps.refusal
+        is_whole = wants_all or not (after or result.following)
+        total = len(result.matches) if is_whole and result.gaps.is_counted else None
+        if (names := search.any_of("_id")) and not search.get("_sort"):
+            result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
+        later = sorted((each for each in result.matches if after is None or each[0] > after), key=lambda each: each[0])
+        shown = [] if search.only_counts else later[: search.length]
+        following = shown[-1][0] if shown and len(later) > len(shown) else result.following
+        page = "_".join(map(str, following or ()))
+        bundle = searchset(asked.base, search, [resource for _, resource in shown], page, total)
+        result.gaps.write_into(bundle)
+        return reply(bundle)
+
+    async def read_document(self, asked: FhirRequest) -> Response:
+        """Return the DocumentReference of a record, or of one of its versions."""
+        record = await find_to_read(asked)
+        if record.erasure:
+            raise ProblemError(410, "record.erased", "the patient has had this record erased")
+        patient = await patient_of(asked, {"reference": record.patient})
+        scan = _Scan(self._reading, replace(asked, search=Search(DOCUMENT, ())), patient, {record.record: ""})
+        await scan.run(result := _Result(SearchGaps(DOCUMENT)), None, 1)
+        found = [resource for _, resource in result.matches]
+        if record.servable and not found:
+            # The custodian knows more than the ledger, and does not list it for this caller.
+            raise no_consent(asked, "http.not_yours")
+        return version_reply((found[0] if found else _document_reference(asked, record, patient)) | {"id": asked.id})
+
+
+class _Scan:
+    """One search among the records of one patient."""
+
+    def __init__(self, reading: Reading, asked: FhirRequest, patient: Patient, named: dict[str, str]) -> None:
+        """``named`` restricts the search to some versions, and has the id by which the caller asked for each."""
+        search, kind = asked.search, asked.kind
+        self._reading, self._asked, self._patient, self._named = reading, asked, patient, named
+        order = search.get("_sort") or ("-date" if kind == "Observation" else f"-{ADDED}")
+        dates = tuple(pair for pair in search.given if pair[0] in (ADDED, *DATES[kind]))
+        try:
+            self._timing = Timing(kind, dates, order)
+        except FhirError as error:
+            raise ProblemError(400, error.code, str(error), field=error.field) from None
+        tokens = {name: paths for name, paths in TOKENS[kind].items() if search.get(name)}
+        self._has_codes = all_of(token_filter(search.get(name), *paths) for name, paths in tokens.items())
+        self._hides_withdrawn = kind != DOCUMENT and not search.all(*_ASK_FOR_WITHDRAWN)
+        self._request = CandidateRequest(
+            patient=patient.patient,
+            kind=kind,
+            order=order,
+            dates=dates,
+            category=search.get("category"),
+            records=tuple(named),
+        )
+
+    async def run(self, result: _Result, after: Rank | None, length: int | None) -> None:
+        """Add at least ``length`` matches behind a rank, if there are so many and time permits. None finds all."""
+        deadline, reached = trio.current_time() + LOOK_S, after
+        # The first round opens no more than a page. If that is not enough, records are opened in full groups.
+        limit, is_first = length or CANDIDATES_MAX, True
+        while True:
+            found = await find_candidates(
+                self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit)
+            )
+            # A search by id lacks no other records, but those that it names may be outdated or gone.
+            gaps = [each for each in found.gaps if not self._named or each.as_of or self._named.keys() & each.records]
+            result.gaps.add_of_sources(gaps, found.ehr_copies)
+            await self._open([*found.sorted, *(found.unsorted if is_first else ())], result)
+            result.matches = [each for each in result.matches if after is None or each[0] > after]
+            if not found.goes_on:
+                return
+            reached = found.sorted[-1].position, found.sorted[-1].record
+            certain = [each for each in result.matches if each[0] <= reached]
+            if length is not None and (len(certain) >= length or trio.current_time() > deadline):
+                result.matches, result.following = certain, reached
+                return
+            limit, is_first = max(limit, READS_MAX), False
+
+    async def _open(self, candidates: list[Candidate], result: _Result) -> None:
+        """Open records, and add those that match to the result."""
+        asked, is_list = self._asked, self._asked.kind == DOCUMENT
+        letters = {each.record for each in candidates if is_list and self._may_be_letter(each)}
+        # A mere list must not use up the reads that the clinician needs for other records.
+        may_count = bool(self._named or asked.search.all(*_IN_LETTERS))
+        # The custodian names records of other types if they may hold facts of this one. Opening them would not help.
+        others = {each.record for each in candidates if not is_list and each.kind not in (None, asked.kind)}
+        wanted = [
+            each.record
+            for each in candidates
+            if (each.record in letters and (may_count or not each.is_counted) if is_list else each.record not in others)
+        ]
+        are_counted = any(each.is_counted for each in candidates)
+        opened = await self._reading.resources(asked, self._patient, wanted, are_counted=are_counted)
+        for candidate in candidates:
+            resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
+            if candidate.record in others or candidate.record in opened.unsearched:
+                result.gaps.add_unsearched(candidate.custodian, candidate.record)
+            elif problem and not is_left_out(problem):
+                result.gaps.add_refused(candidate.custodian, candidate.record, problem)
+            elif problem and problem.status == 403 and candidate.kind and not is_list:
+                # The custodian has named the record, so it is not shut out. Its absence would mislead the clinician.
+                is_by_consent = problem.code.startswith("consent.")
+                refusal = no_consent(asked, problem.code, _NOT_READABLE) if is_by_consent else problem
+                result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
+            if is_list:
+                entry = msgspec.convert(candidate.entry, Record, from_attributes=True)
+                listed = _document_reference(asked, entry, self._patient)
+                is_closed = candidate.record in letters and (problem is not None or candidate.record not in wanted)
+                resource = _with_letter(listed, resource) if resource else subsetted(listed) if is_closed else listed
+            elif resource:
+                resource["id"] = self._named.get(candidate.record, candidate.first)
+                if candidate.record in opened.unnamed:
+                    result.gaps.add_unnamed(candidate.custodian, resource["id"])
+            if resource and (rank := self._rank(candidate, resource)):
+                result.matches.append((rank, resource))
+
+    def _may_be_letter(self, candidate: Candidate) -> bool:
+        """Tell whether to open a record for its DocumentReference. A token that may only search opens none."""
+        categories = candidate.entry.categories if candidate.entry else []
+        is_letter = not LETTERS.isdisjoint(categories) if candidate.kind is None else candidate.kind == DOCUMENT
+        return is_letter and self._asked.who.may(DOCUMENT, "r")
+
+    def _rank(self, candidate: Candidate, resource: Resource) -> Rank | None:
+        """Return the rank of a match; None if the resource does not match."""
+        dates = dates_of(resource, self._asked.kind, resource["meta"]["lastUpdated"])
+        if not self._has_codes(resource) or not self._timing.matches(dates):
+            return None
+        if self._hides_withdrawn and is_withdrawn(resource):
+            return None
+        return candidate.position if candidate.is_placed else self._timing.position(dates), candidate.record
+
+
+async def _searched_patients(asked: FhirRequest) -> dict[Patient, dict[str, str]]:
+    """Return the patients of a search. With ``_id``, each has the versions to open, and the ids that named them."""
+    patient, names = await searched_patient(asked, "patient", "subject"), asked.search.any_of("_id")
+    if not names:
+        if patient is None:
+            raise ProblemError(400, "fhir.not_enforced", "name a patient: patient=Patient/ID", field="patient")
+        return {patient: {}}
+    found = dict[Patient, dict[str, str]]()
+    for name in filter(RECORD_ID.fullmatch, names):
+        try:
+            record = await find_record(asked, name)
+        except ProblemError as problem:
+            if problem.status not in (400, 403, 404, 410):
+                raise
+            continue
+        owner = await patient_of(asked, {"reference": record.patient})
+        if patient in (None, owner):
+            found.setdefault(owner, {})[name if asked.kind == DOCUMENT else record.newest] = name
+    return found
+
+
+def _read_page(text: str) -> Rank | None:
+    found = _PAGE.fullmatch(text)
+    if text and found is None:
+        raise ProblemError(400, "request.invalid", "page must come from the link of the page before", field="page")
+    return (int(found[1]), found[2]) if found else None
+
+
+def _document_reference(asked: FhirRequest, record: Record, patient: Patient) -> Resource:
+    """Return a record's DocumentReference, with what the ledger knows."""
+    system = f"urn:caretrace:{asked.about.chain_id}"
+    codings = [
+        {"system": each.system, "code": each.code, "display": each.display}
+        for each in map(CATEGORIES.get, record.categories)
+        if each
+    ]
+    found: Resource = {
+        "resourceType": "DocumentReference",
+        "id": record.record,
+        "meta": {"versionId": str(record.version), "lastUpdated": record.time},
+        "masterIdentifier": {
+            "type": {"coding": [{"system": _CODE_SYSTEM, "code": "uniqueId"}]},
+            "system": system,
+            "value": record.record,
+        },
+        "status": _status(record),
+        "subject": patient.reference,
+        "date": record.time,
+        "custodian": {
+            "type": "Organization",
+            "identifier": {"system": system, "value": record.custodian},
+            "display": record.custodian,
+        },
+        "content": [{"attachment": {"url": f"{asked.base}/Binary/{record.record}"}}],
+    }
+    if codings:
+        found |= {"type": {"coding": codings}, "category": [{"coding": [each]} for each in codings]}
+    if record.years:
+        first, last = record.years
+        found["context"] = {"period": {name: str(year) for name, year in (("start", first), ("end", last)) if year}}
+    if record.amends:
+        target = {"reference": f"DocumentReference/{record.amends}"}
+        found["relatesTo"] = [{"code": "replaces", "target": target}]
+    return found
+
+
+def _with_letter(listed: Resource, letter: Resource) -> Resource:
+    """Return a stored DocumentReference, completed by what the ledger knows."""
+    found = listed | letter | {name: listed[name] for name in ("id", "custodian")}
+    if listed["status"] != "current":
+        found["status"] = listed["status"]
+    elif is_withdrawn(letter):
+        found["status"] = "entered-in-error"
+    # Programs rely on the first attachment being a link to this gateway.
+    binaries = listed["content"][0]["attachment"]["url"].removesuffix(listed["id"])
+    stated = objects_in(letter, "content")
+    if not any(str(url).startswith(binaries) for url in values_at({"content": stated[:1]}, "content.attachment.url")):
+        found["content"] = [*listed["content"], *stated]
+    own = [
+        each for each in objects_in(letter, "relatesTo") if each.get("code") != "replaces" or "relatesTo" not in listed
+    ]
+    more = [each for each in listed.get("category", ()) if each not in objects_in(letter, "category")]
+    joined = {"category": [*objects_in(letter, "category"), *more], "relatesTo": [*listed.get("relatesTo", ()), *own]}
+    return found | {name: each for name, each in joined.items() if each}
+
+
+def _status(record: Record) -> str:
+    if record.newest != record.record:
+        return "superseded"
+    # The ledger shows a withdrawal like any other correction. Only the hospital that made it knows the difference.
+    return "entered-in-error" if record.entered_in_error else "current"

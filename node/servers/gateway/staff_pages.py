@@ -1,0 +1,349 @@
+"""Serves the web pages to staff who log in at the hospital, and forwards their requests to the node.
+
+The gateway keeps a person's tokens in memory, and the browser has only a cookie. The node decides what each request
+may do. A session ends when its person signs out or is idle, or when the provider no longer renews the token.
+"""
+
+import logging
+import secrets
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from urllib.parse import urlencode, urlsplit
+
+import msgspec
+import trio
+from starlette.background import BackgroundTask
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
+from typing_extensions import override
+
+from caretrace.protocol.versions import PROTOCOL_HEADER
+from node.config import without_default_port
+from node.hospital.sso.openid_client import BACK, TEST_STATE, Attempt, OpenIdClient, Tokens
+from node.hospital.sso.provider import ProviderError
+from node.hospital.sso.schemas import (
+    ACCESS_TOKEN_HEADER,
+    CONFIGURATION,
+    ID_TOKEN_HEADERS,
+    STAFF,
+    Configuration,
+    StaffLogin,
+)
+from node.hospital.sso.tokens import TokenError
+from node.servers.api.middleware import Entrance, Gate
+from node.servers.api.responses import ProblemError, reply
+from node.servers.api.routes import OFFICE_HEADER, Reveals, Route, RouteTable, route, routes_of
+from node.servers.api.security_log import SecurityLog
+from node.servers.api.web_pages import FOLDER, HEADERS, WebPages
+from node.servers.gateway.token_socket import Answer, TokenSocket, decoded, refusal
+
+log = logging.getLogger("caretrace.gateway")
+
+PERSON_HEADER = "caretrace-person"
+"""Names the person for whom a page works. Other sites cannot send such a header."""
+SESSION_S_MAX = 14 * 3600
+SESSIONS_PER_PERSON_MAX = 32
+ATTEMPT_S = 3600
+_PROVIDER_AGAIN_S = 5
+_TEST_PAGE = """This login was started by "caretrace login test".
+
+If you typed that command, copy this page's address into it. Give the address to nobody else.
+"""
+_FILE_TYPES = (".css", ".js", ".svg", ".wasm")
+_NOT_RETURNED = frozenset({"connection", "content-length", "date", "server", "transfer-encoding", "www-authenticate"})
+_OF_ANSWERS = {
+    "cache-control": "no-store",
+    "content-security-policy": "default-src 'none'; frame-ancestors 'none'; sandbox",
+    "referrer-policy": "no-referrer",
+    "x-content-type-options": "nosniff",
+}
+
+_FORWARDED = Route("ANY /{path}", reveals=Reveals.CONTENT, tokens=True)
+"""A page's request for the node, whose gate then applies the declaration of that path."""
+
+
+@dataclass(slots=True)
+class _Session:
+    who: StaffLogin
+    tokens: Tokens
+    began_s: int
+    active_s: int
+    refreshing: trio.Lock = field(default_factory=trio.Lock)
+
+
+class StaffPages(Entrance):
+    """ASGI middleware that answers the requests of the pages, and leaves all others to the FHIR server."""
+
+    def __init__(self, fhir: ASGIApp, node: TokenSocket, wall_ms: Callable[[], int], client_secret: str) -> None:
+        """Serve the pages in front of ``fhir``, if the node's settings name a client for them."""
+        self._handlers = dict(routes_of(self))
+        super().__init__(RouteTable(self._handlers), SecurityLog("staff-pages", wall_ms))
+        self._gate = Gate(self._answer, self, {ProblemError: _answer_problem})
+        self._fhir = fhir
+        self._node = node
+        self._wall_ms = wall_ms
+        self._client_secret = client_secret
+        self._client: OpenIdClient | None = None
+        self._sessions: dict[str, _Session] = {}
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer one request."""
+        if scope["type"] != "http":
+            return
+        found = await self.find(Request(scope))
+        is_ours = found is not None or scope["path"].endswith(_FILE_TYPES)
+        client = await self._current_client(asks_again=scope["path"] in ("/", "/login")) if is_ours else None
+        if client is None or found is None:
+            await (WebPages(self._fhir) if client else self._fhir)(scope, receive, send)
+            return
+        scope["openid_client"] = client
+        await self._gate(scope, receive, send)
+
+    @override
+    async def find(self, request: Request) -> Route | None:
+        """Return the declaration of a request; None if it is not one of the pages."""
+        found = await super().find(request)
+        return found or (_FORWARDED if PERSON_HEADER in request.headers else None)
+
+    @asynccontextmanager
+    @override
+    async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
+        """Require the session of the person for whom the page works."""
+        if not (route and route.anybody):
+            session = self._find(request, request.scope["openid_client"])
+            # Somebody else may have logged in in another tab. The first person's page must not act in their name.
+            if session is None or session.who.person != request.headers.get(PERSON_HEADER):
+                raise _ended()
+            request.scope["staff_session"], request.scope["who"] = session, _logged_as(session.who)
+        yield
+
+    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        response = await self._handlers[scope["declared"]](Request(scope, receive), scope["openid_client"])
+        response.headers.update({**_OF_ANSWERS, **(HEADERS if scope["path"] == "/" else {})})
+        await response(scope, receive, send)
+
+    async def _current_client(self, *, asks_again: bool) -> OpenIdClient | None:
+        """Return the pages' client, or None if the pages are off. While the node is down, return the previous one."""
+        if asks_again or self._client is None:
+            # Without a previous one, the FHIR server gets the request, and reports that the node is down.
+            with suppress(ProblemError):
+                about = await self._node.ask("", "GET", CONFIGURATION, Configuration)
+                pages, secret = about.pages, self._client_secret
+                self._client = OpenIdClient(about.issuer, about.provider, pages, secret) if pages else None
+        return self._client
+
+    @route("GET /", reveals=Reveals.NETWORK, anybody=True)
+    async def _page(self, _: Request, client: OpenIdClient) -> Response:
+        """Return the page of ``caretrace web``, marked with the address at which people log in."""
+        page = await trio.Path(FOLDER / "staff.html").read_text("utf-8")
+        return Response(page.replace("<html ", f'<html data-login="{client.pages.url}/login" '), media_type="text/html")
+
+    @route("GET /login", reveals=Reveals.NETWORK, anybody=True)
+    async def _login(self, request: Request, client: OpenIdClient) -> Response:
+        """Send the browser to the provider. An earlier session goes on until the new login has succeeded."""
+        attempt = Attempt.begin(self._now_s(), _session_id(request, client))
+        try:
+            response = RedirectResponse(client.login_address(attempt), 303)
+        except ProviderError as error:
+            return self._failed(request, error)
+        # The browser comes back from another site, so a strict cookie would be left out.
+        _set_cookie(response, client, _attempt_name(attempt.value("state")), attempt.cookie, "Lax", ATTEMPT_S)
+        return response
+
+    @route(f"GET {BACK}", reveals=Reveals.NOTHING, anybody=True)
+    async def _back(self, request: Request, client: OpenIdClient) -> Response:
+        if request.query_params.get("state", "").startswith(TEST_STATE):
+            return PlainTextResponse(_TEST_PAGE)
+        name = _attempt_name(request.query_params.get("state", ""))
+        attempt = Attempt.read(request.cookies.get(_cookie_name(client, name), ""))
+        # Attack: another site finishes its own login in this browser, and somebody works in a stranger's name.
+        if attempt is None or attempt.value("state") != request.query_params.get("state"):
+            detail = "this browser has not begun this login, or too long ago"
+            return self._failed(request, ProblemError(400, "login.expired", detail))
+        try:
+            tokens = await client.redeem(attempt, request.query_params, self._now_s())
+            who = await self._who(client, tokens)
+        except (ProblemError, ProviderError, TokenError) as error:
+            response = self._failed(request, error)
+        else:
+            response = RedirectResponse("/", 303)
+            self.events.write("login", request.scope, **_logged_as(who))
+            self._sessions.pop(attempt.replaces, None)
+            _set_cookie(response, client, "session", self._begin(client, who, tokens), "Strict")
+        _set_cookie(response, client, name, "", "Lax", 0)
+        return response
+
+    async def _who(self, client: OpenIdClient, tokens: Tokens) -> StaffLogin:
+        answer = await self._send(client, tokens, "POST", STAFF, b"", {})
+        if answer.status != 200:
+            raise refusal(answer)
+        return decoded(answer, StaffLogin)
+
+    async def _send(
+        self, client: OpenIdClient, tokens: Tokens, method: str, target: str, body: bytes, headers: Mapping[str, str]
+    ) -> Answer:
+        proof = client.proof(tokens)
+        if proof.is_id_token:
+            headers = {**headers, **ID_TOKEN_HEADERS, ACCESS_TOKEN_HEADER: proof.access_token}
+        return await self._node.send(proof.token, method, target, body=body, headers=headers)
+
+    def _failed(self, request: Request, problem: ProblemError | ProviderError | TokenError) -> Response:
+        """Send the browser to the page that explains a failed login. The log has the details for the operator."""
+        log.warning("a login has failed: %s: %s", problem.code, problem)
+        self.events.write("login.failed", request.scope, code=problem.code)
+        return RedirectResponse(f"/?{urlencode({'failed': problem.code})}", 303)
+
+    def _begin(self, client: OpenIdClient, who: StaffLogin, tokens: Tokens) -> str:
+        """Begin a session and return its cookie. It is never refused: the person's oldest session ends instead."""
+        self._sessions = {name: each for name, each in self._sessions.items() if self._is_valid(each, client)}
+        own = [name for name, each in self._sessions.items() if each.who.person == who.person]
+        if len(own) >= SESSIONS_PER_PERSON_MAX:
+            del self._sessions[own[0]]
+        cookie = secrets.token_urlsafe(32)
+        self._sessions[_hex_digest(cookie)] = _Session(who, tokens, self._now_s(), self._now_s())
+        return cookie
+
+    def _is_valid(self, session: _Session, client: OpenIdClient) -> bool:
+        return self._now_s() <= min(session.active_s + client.pages.idle_s, session.began_s + SESSION_S_MAX)
+
+    def _find(self, request: Request, client: OpenIdClient) -> _Session | None:
+        # Attack: another site makes a browser that is logged in send a request.
+        is_own = request.headers.get("sec-fetch-site", "same-origin") == "same-origin"
+        if not is_own or request.headers.get("origin", _origin(client)) != _origin(client):
+            raise ProblemError(403, "web.other_origin", f"this request does not come from {client.pages.url}")
+        name = _session_id(request, client)
+        if name in self._sessions and not self._is_valid(self._sessions[name], client):
+            del self._sessions[name]
+        return self._sessions.get(name)
+
+    @route("GET /session", reveals=Reveals.STAFF, anybody=True)
+    async def _describe(self, request: Request, client: OpenIdClient) -> Response:
+        """Return who is logged in, or null."""
+        session = self._find(request, client)
+        return reply(session and msgspec.structs.asdict(session.who) | {"idle_s": client.pages.idle_s})
+
+    @route("POST /session", reveals=Reveals.NOTHING, tokens=True)
+    async def _keep(self, request: Request, _: OpenIdClient) -> Response:
+        """Note that the person has used the page. Other requests do not count, because pages also send them unasked."""
+        request.scope["staff_session"].active_s = self._now_s()
+        return reply({})
+
+    @route("DELETE /session", reveals=Reveals.NOTHING, tokens=True)
+    async def _sign_out(self, request: Request, client: OpenIdClient) -> Response:
+        """End the session. With ``next``, the page goes to that address, which ends the provider's session too."""
+        session, answer = request.scope["staff_session"], dict[str, str]()
+        if client.pages.provider_logout:
+            try:
+                answer["next"] = client.logout_address(session.tokens)
+            except ProviderError as error:
+                log.warning("gateway.provider_logout is set, but the provider's session goes on: %s", error)
+        response = reply(answer)
+        del self._sessions[_session_id(request, client)]
+        self.events.write("logout", request.scope)
+        _set_cookie(response, client, "session", "", "Strict", 0)
+        response.background = BackgroundTask(client.revoke, session.tokens.refresh_token)
+        return response
+
+    @route("GET /v1/genesis", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /v1/epochs", reveals=Reveals.NETWORK, anybody=True)
+    @route("GET /v1/hospitals", reveals=Reveals.NETWORK, anybody=True)
+    async def _forward_open(self, request: Request, _: OpenIdClient) -> Response:
+        return _returned(await self._node.send("", "GET", request.scope["path"]))
+
+    @_FORWARDED
+    async def _forward(self, request: Request, client: OpenIdClient) -> Response:
+        session, body = request.scope["staff_session"], await request.body()
+        target = b"?".join(filter(None, (request.scope["raw_path"], request.scope["query_string"]))).decode("latin-1")
+        headers = {name: request.headers[name] for name in ("content-type", OFFICE_HEADER) if name in request.headers}
+        headers[PROTOCOL_HEADER] = request.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts itself.
+        tokens = session.tokens
+        answer = await self._send(client, tokens, request.method, target, body, headers)
+        if answer.status == 401 and await self._renew(session, tokens, client):
+            answer = await self._send(client, session.tokens, request.method, target, body, headers)
+        # The provider has new keys, which the node has not fetched yet.
+        if answer.status == 401 and (wait_s := refusal(answer).retry_after_s):
+            raise ProblemError(503, "provider.unreachable", refusal(answer).detail, retry_after_s=wait_s)
+        if answer.status == 401:
+            log.info("a session has ended: %s", refusal(answer))
+            self._sessions.pop(_session_id(request, client), None)
+            raise _ended()
+        return _returned(answer)
+
+    async def _renew(self, session: _Session, refused: Tokens, client: OpenIdClient) -> bool:
+        """Replace tokens that the node has refused, and tell whether there are new ones.
+
+        Raises:
+            ProblemError: the provider does not answer. The session goes on, and the page tries again.
+        """
+        # A provider may accept a refresh token only once, and a page sends several requests at a time.
+        async with session.refreshing:
+            if session.tokens is refused and refused.refresh_token:
+                try:
+                    session.tokens = await client.refresh(refused.refresh_token)
+                except (ProviderError, TokenError) as error:
+                    log.warning("a login was not renewed: %s", error)
+                    if isinstance(error, ProviderError):
+                        raise ProblemError(503, error.code, str(error), retry_after_s=_PROVIDER_AGAIN_S) from None
+        return session.tokens is not refused
+
+    def _now_s(self) -> int:
+        return self._wall_ms() // 1000
+
+
+def _returned(answer: Answer) -> Response:
+    headers = {name: value for name, value in answer.headers.items() if name not in _NOT_RETURNED}
+    return Response(answer.body, answer.status, headers)
+
+
+def _ended() -> ProblemError:
+    return ProblemError(401, "session.ended", "your session has ended", hint="log in again")
+
+
+async def _answer_problem(request: Request, problem: Exception) -> Response:
+    assert isinstance(problem, ProblemError)
+    request.scope["problem"], response = problem.code, problem.response()
+    response.headers.update(_OF_ANSWERS)
+    return response
+
+
+def _logged_as(who: StaffLogin) -> dict[str, str]:
+    return {"user": who.person, "name": who.name}
+
+
+def _origin(client: OpenIdClient) -> str:
+    """Return the pages' origin as browsers write it: without the default port."""
+    return without_default_port(client.pages.url)
+
+
+def _is_secure(client: OpenIdClient) -> bool:
+    return client.pages.url.startswith("https:")
+
+
+def _hex_digest(text: str) -> str:
+    return sha256(text.encode()).hexdigest()
+
+
+def _session_id(request: Request, client: OpenIdClient) -> str:
+    return _hex_digest(request.cookies.get(_cookie_name(client, "session"), ""))
+
+
+def _attempt_name(state: str) -> str:
+    """Give each attempt its own cookie, because several tabs may log in at once."""
+    return f"login-{_hex_digest(state)[:8]}"
+
+
+def _cookie_name(client: OpenIdClient, name: str) -> str:
+    # Cookies belong to a host, not to a port. The prefix keeps other hosts of the hospital's domain from setting them.
+    return f"{'__Host-' if _is_secure(client) else ''}caretrace-{urlsplit(client.pages.url).port or 0}-{name}"
+
+
+def _set_cookie(
+    response: Response, client: OpenIdClient, name: str, value: str, same_site: str, seconds: int | None = None
+) -> None:
+    parts = [f"{_cookie_name(client, name)}={value}", "Path=/", "HttpOnly", f"SameSite={same_site}"]
+    parts += ["Secure"] if _is_secure(client) else []
+    parts += [] if seconds is None else [f"Max-Age={seconds}"]
+    response.headers.append("set-cookie", "; ".join(parts))

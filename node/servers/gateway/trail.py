@@ -1,0 +1,129 @@
+"""Shows trails as AuditEvents. Clinicians see their own actions, and audit programs what concerns the hospital."""
+
+import trio
+from starlette.responses import Response
+
+from node.formats.fhir.search import PAGE
+from node.servers.api.responses import ProblemError
+from node.servers.gateway.capabilities import PAGE_LENGTH_MAX
+from node.servers.gateway.consent import next_page
+from node.servers.gateway.people import searched_patient
+from node.servers.gateway.requests import (
+    FhirRequest,
+    Filter,
+    Json,
+    Resource,
+    Search,
+    all_of,
+    did_in,
+    reply,
+    searchset,
+    string_filter,
+    token_filter,
+)
+
+_EVENTS = "/fhir/AuditEvent"
+_LOOK_S = 2.0
+"""How long to look for matching entries before an empty page is returned."""
+_COUNT_S = 8.0
+_TOKENS = {
+    "action": ("action",),
+    "outcome": ("outcome",),
+    "type": ("type",),
+    "subtype": ("subtype",),
+    "entity": ("entity.what.identifier",),
+    "entity:identifier": ("entity.what.identifier",),
+    "entity.identifier": ("entity.what.identifier",),
+    "entity-type": ("entity.type",),
+    "site": ("source.site",),
+}
+
+
+async def search_events(asked: FhirRequest) -> Response:
+    """Find events. The node filters by people and times, and the gateway by all other parameters."""
+    search = asked.search
+    query, filters = await _people(asked)
+    if query is None:
+        return reply(searchset(asked.base, search, [], total=0 if search.wants_total else None))
+    query |= {"date": search.all("date", "_lastUpdated"), "_id": search.get("_id")}
+    query["_sort"] = search.get("_sort").replace("_lastUpdated", "date")
+    filters += _filters(search)
+    total, bundle = await _count(asked, query, filters) if search.wants_total else (None, None)
+    if search.only_counts:
+        return reply(searchset(asked.base, search, [], total=total, source=bundle))
+    is_wanted, deadline, following = all_of(filters), trio.current_time() + _LOOK_S, search.page
+    while True:
+        bundle = await _page(asked, query, following, search.length)
+        kept, following = list(filter(is_wanted, _events(bundle))), next_page(bundle)
+        if kept or not following or trio.current_time() > deadline:
+            return reply(searchset(asked.base, search, kept, following, total, bundle))
+
+
+async def read_event(asked: FhirRequest) -> Response:
+    """Return one event."""
+    query, filters = await _people(asked)
+    if query is not None:
+        found = _events(await _page(asked, query | {"_id": asked.id}, "", 1))
+        for event in filter(all_of(filters), found):
+            return reply(event)
+    raise ProblemError(404, "audit.not_found", "there is no such event that you may see")
+
+
+async def _people(asked: FhirRequest) -> tuple[Json | None, list[Filter]]:
+    """Return the node's parameters for people, and the remaining filters; None if no event can match."""
+    patient = await searched_patient(asked, "patient")
+    named = asked.search.person("agent")
+    agent = did_in([named[1]]) if named else None
+    if named and agent is None:
+        raise ProblemError(400, "fhir.not_enforced", "name the agent by DID: agent.identifier=DID", field="agent")
+    if not asked.who.is_person:
+        return {"patient:identifier": patient and patient.patient, "agent:identifier": agent}, []
+    # Clinicians see only their own actions. The whole trail is for the patient.
+    if asked.who.did is None or agent not in (None, asked.who.did):
+        return None, []
+    return {"agent:identifier": asked.who.did}, [_about(patient.patient)] if patient else []
+
+
+def _about(patient: str) -> Filter:
+    return token_filter(patient, "entity.what.identifier")
+
+
+def _filters(search: Search) -> list[Filter]:
+    given = [(name, _identified(value) if name == "entity" else value) for name, value in search.given]
+    found = [token_filter(value, *_TOKENS[name]) for name, value in given if name in _TOKENS]
+    return found + [string_filter(value, "agent.name") for value in search.all("agent-name")]
+
+
+def _identified(entities: str) -> str:
+    """Return the identifiers of entities that a search may also name by reference: ``DocumentReference/r-…``.
+
+    Raises:
+        ProblemError: one of them is a Patient, whose id here is not their identifier.
+    """
+    if "Patient/" in entities:
+        raise ProblemError(400, "fhir.not_enforced", "name a patient by patient=Patient/ID", field="entity")
+    return ",".join(each if "|" in each else each.rpartition("/")[2] for each in entities.split(","))
+
+
+async def _page(asked: FhirRequest, query: Json, page: str, length: int) -> Resource:
+    """Return a page of the node's events, as a Bundle."""
+    return await asked.get(_EVENTS, Json, **query, _count=length, **{PAGE: page})
+
+
+def _events(bundle: Resource) -> list[Resource]:
+    return [entry["resource"] for entry in bundle.get("entry", ())]
+
+
+async def _count(asked: FhirRequest, query: Json, filters: list[Filter]) -> tuple[int, Resource]:
+    """Return the number of matching events, and the node's last Bundle."""
+    if not filters:
+        bundle = await asked.get(_EVENTS, Json, **query, _count=0)
+        return int(bundle["total"]), bundle
+    total, following, is_wanted, deadline = 0, "", all_of(filters), trio.current_time() + _COUNT_S
+    while True:
+        bundle = await _page(asked, query, following, PAGE_LENGTH_MAX)
+        total += sum(map(is_wanted, _events(bundle)))
+        if not (following := next_page(bundle)):
+            return total, bundle
+        if trio.current_time() > deadline:
+            raise ProblemError(400, "fhir.too_costly", "too many events to count: name a shorter time (date)")

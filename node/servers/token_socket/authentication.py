@@ -1,0 +1,158 @@
+"""The entrance of the token socket: admits people and programs with a valid access token, as each route declares.
+
+People act with the keys that the hospital keeps for them, and see what they would see over the network. Programs, staff
+and offices may also use the operator's routes that name them, limited to what concerns this member.
+"""
+
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager, nullcontext
+
+from fastapi import Request
+from typing_extensions import override
+
+from node.hospital.access_log.ingest import clean
+from node.hospital.access_log.officer import Officer
+from node.hospital.services import Services
+from node.hospital.sso.people import (
+    People,
+    why_no_role,
+)
+from node.hospital.sso.schemas import ACCESS_TOKEN_HEADER, ID_TOKEN_HEADERS
+from node.hospital.sso.service_clients import Authentication, ProgramLogin, may
+from node.hospital.sso.staff_roles import Offices
+from node.hospital.sso.tokens import Login, ScopeError, require_fresh
+from node.ledger.views.trail import Viewer
+from node.servers.api.authentication import NodeEntrance, operator_only
+from node.servers.api.authorization import Caller, limit_to_member
+from node.servers.api.middleware import whole
+from node.servers.api.responses import (
+    ProblemError,
+)
+from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable, Scopes
+from node.servers.api.staff_access_events import OfficeHolder
+
+LOGINS_REMEMBERED = 10_000
+_NO_RECORDS = ("Consent", "AuditEvent")
+
+
+class TokenEntrance(NodeEntrance):
+    """Checks the token of each request, and whether its person still works here."""
+
+    def __init__(
+        self,
+        table: RouteTable,
+        own: Collection[Route],
+        services: Services,
+        authentication: Authentication,
+        people: People,
+        offices: Offices,
+    ) -> None:
+        """Lead to the routes of a node, and to the socket's ``own`` ones, which are in ``table`` too."""
+        super().__init__("logins", table, services)
+        self._own = own
+        self._authentication = authentication
+        self._people = people
+        self._offices = offices
+        self._logins: dict[object, None] = {}
+
+    @asynccontextmanager
+    @override
+    async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
+        """Identify the caller, and check what the route demands of them."""
+        header = request.headers.get("authorization")
+        # Attack: somebody who is logged in has the gateway forward a request to a route for certified senders.
+        if route and (route.anybody or (route.certified and header is None)):
+            if route not in self._own:
+                self._require_in_service(request)
+            yield
+            return
+        is_id_token = ID_TOKEN_HEADERS.items() <= dict(request.headers).items()
+        request.scope["login"] = login = await self._authentication.find_login(
+            header or "", is_id_token=is_id_token, access_token=request.headers.get(ACCESS_TOKEN_HEADER, "")
+        )
+        request.scope["who"] = {"user": login.subject if isinstance(login, Login) else "", "client": login.client}
+        # An EHR may send thirty requests of one person at once. They must not delay other people.
+        who = f"{login.issuer} {login.subject}".encode() if isinstance(login, Login) else b""
+        with self._places.one_more(who) if who else nullcontext():
+            if isinstance(login, Login):
+                await self._people.require_not_revoked(login)
+                self._log_if_new(login, request)
+            if route not in self._own:
+                self._require_in_service(request)
+            await self._require_permitted(route, request, login)
+            if route and route.fresh and isinstance(login, Login):
+                require_fresh(login, self._services.wall_ms() // 1000, route.fresh)
+            yield
+
+    def _log_if_new(self, login: Login, request: Request) -> None:
+        """Log a login once. Its renewed tokens have the same ``auth_time``."""
+        key = login.issuer, login.subject, login.client, login.logged_in_s or login.token_id
+        if key not in self._logins:
+            self._logins[key] = None
+            self.events.write("login", request.scope, role=login.role)
+            if len(self._logins) > LOGINS_REMEMBERED:
+                del self._logins[next(iter(self._logins))]
+
+    async def _require_permitted(self, route: Route | None, request: Request, login: Login | ProgramLogin) -> None:
+        if office := request.headers.get(OFFICE_HEADER):
+            request.scope["office"] = self._holder(office, route, login)
+        elif route and route.tokens:
+            pass
+        elif isinstance(login, ProgramLogin):
+            _require_program(route, login)
+        elif route and route.staff and _grants(login, route.staff):
+            if not login.role:
+                raise ScopeError("token.role", why_no_role(login))
+        elif route and route.staff and route in self._own:
+            kind = route.staff.type
+            raise ScopeError("token.scope", f"the token needs the scope user/{kind}.{route.staff.acts}")
+        else:
+            await self._require_person(route, request, login)
+            return
+        if route and route not in self._own:
+            limit_to_member(route.view, request, Viewer(self._services.custodian.member), self._services.ledger.state)
+
+    def _holder(self, office: str, route: Route | None, login: Login | ProgramLogin) -> OfficeHolder:
+        if not isinstance(login, Login) or office not in self._offices.of(login):
+            raise ScopeError("office.not_yours", f"your roles do not give you the office {office[:40]!r}")
+        if route is None or office not in route.offices:
+            raise ScopeError("office.not_permitted", f"the {office} may not {route.name if route else 'request this'}")
+        return OfficeHolder(office, Officer(login.subject, clean(login.name or login.subject), logged_in=True))
+
+    async def _require_person(self, route: Route | None, request: Request, login: Login) -> None:
+        """Give a person the rights that they have over the network, for routes that are open to their app."""
+        if route is None:
+            return
+        # Attack: an app that a pharmacist has allowed to read gives packs out in their name.
+        is_open = route.with_login == "any app" or (route.with_login == "pages" and self._offices.is_of_pages(login))
+        if route.method != "GET" and not is_open:
+            detail = "people who are logged in can only read and open emergencies here"
+            raise ProblemError(403, "http.operator_only", detail)
+        known = await self._people.know(login)
+        if route.people is None:
+            raise operator_only()
+        request.scope["body"] = await whole(request.receive)
+        self._require_right(route, request, Caller(known.did, known.person))
+
+
+def _require_program(route: Route | None, login: ProgramLogin) -> None:
+    needed = route.programs if route else None
+    if needed and _grants(login, needed):
+        return
+    if needed and needed.named:
+        detail = f"the token needs the scope {needed.named}, and the program's settings must name it"
+    else:
+        detail = (
+            f"a program with the scopes {' '.join(login.scopes)} may not {route.name if route else 'request this'}; "
+            "programs cannot read records: for that, a person must be logged in"
+        )
+    raise ScopeError("token.scope", detail)
+
+
+def _grants(login: Login | ProgramLogin, needed: Scopes) -> bool:
+    if needed.named:
+        return needed.named in login.scopes
+    if needed.type == "record":
+        types = {scope.partition("/")[2].partition(".")[0] for scope in login.scopes}
+        return any(may(login, each, needed.acts) for each in types - {"", *_NO_RECORDS})
+    return not needed.acts or may(login, "" if needed.type == "*" else needed.type, needed.acts)

@@ -1,0 +1,507 @@
+"""The token socket: answers only people and programs with a valid access token. ``messages`` describes its routes.
+
+It answers these itself, and hands requests for the node's other routes on. ``entrance`` says who may send which.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Annotated, Any
+
+import msgspec
+from fastapi import FastAPI, Request
+from starlette.exceptions import HTTPException
+from starlette.responses import Response
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from typing_extensions import override
+
+from caretrace.keys.did import encode_did
+from node.config import Config, GatewaySettings, Home
+from node.hospital.member.transaction_outbox import OwedCalls
+from node.hospital.services import Services
+from node.hospital.sso.access import JointReads, Reads, find_candidates
+from node.hospital.sso.consent import ConsentRequests
+from node.hospital.sso.emergency import Emergencies
+from node.hospital.sso.people import (
+    Acting,
+    Calls,
+    LoggedInPerson,
+    LoginJournal,
+    People,
+    StaffKeys,
+    watch_new_people,
+    why_no_role,
+)
+from node.hospital.sso.presets import pages_settings, people_rules
+from node.hospital.sso.provider import AGAIN_S, KnownProvider, ProviderError, authority, provider_of
+from node.hospital.sso.schemas import (
+    CANDIDATES,
+    CONFIGURATION,
+    CONSENT_REQUESTS,
+    EMERGENCIES,
+    ENROLMENT,
+    GATEWAY_REPORT,
+    KEYS,
+    PERMITS,
+    READINGS,
+    RECEIVED,
+    STAFF,
+    TOKEN,
+    VOUCHES,
+    WHO,
+    Accesses,
+    Agreement,
+    CandidateRequest,
+    Candidates,
+    Configuration,
+    Confirmation,
+    ConsentRequest,
+    ConsentRequestId,
+    Emergency,
+    EmergencyRequest,
+    Enrolment,
+    Failure,
+    GatewayReport,
+    IssuedToken,
+    Keys,
+    LoginError,
+    PermitRequest,
+    Permits,
+    ReadingRequest,
+    Readings,
+    RefusedRead,
+    StaffLogin,
+    TokenRefusal,
+    Unread,
+    VouchRequest,
+    Who,
+)
+from node.hospital.sso.service_clients import Authentication, ProgramLogin, Programs, TokenRequestError, load_programs
+from node.hospital.sso.staff_roles import Offices
+from node.hospital.sso.tokens import Login, ScopeError, TokenError
+from node.hospital.vault.errors import VaultError
+from node.hospital.vault.folder import Folder
+from node.ledger.contracts.protocol import version_in_force
+from node.metrics import Metrics
+from node.servers.api.app import create_routes, error_handlers
+from node.servers.api.middleware import BodyReplay, ErrorHandlers, Gate, whole
+from node.servers.api.responses import (
+    JSON_TYPE,
+    RETRY_AFTER_S,
+    Content,
+    ProblemError,
+    Reply,
+    answer_bug,
+    answer_disk_error,
+    answer_http_error,
+    answer_problem,
+    decode_json,
+    hint_of,
+)
+from node.servers.api.routes import (
+    FORM,
+    JSON,
+    DescribedApp,
+    Reveals,
+    Route,
+    RouteTable,
+    Scopes,
+    add_routes,
+    route,
+    routes_of,
+)
+from node.servers.api.security_log import SecurityLog
+from node.servers.api.server import Limits
+from node.servers.token_socket.authentication import TokenEntrance
+from storage.database import DatabaseCorruptError
+
+# --- The routes that only this socket has, and the answers to errors --------------------------------------------------
+
+_READER = Scopes("r")
+STATUSES = {
+    Failure.INVALID: 400,
+    Failure.NOT_PERMITTED: 403,
+    Failure.NOT_FOUND: 404,
+    Failure.CONFLICT: 409,
+    Failure.GONE: 410,
+    Failure.BUSY: 429,
+    Failure.DAMAGED: 500,
+    Failure.BAD_CUSTODIAN: 502,
+    Failure.UNAVAILABLE: 503,
+    Failure.TIMED_OUT: 504,
+}
+"""The HTTP status of each failure."""
+_ASSERTION = ("grant_type", "scope", "client_assertion_type", "client_assertion")
+_TOKEN_REQUEST = FORM.of({"type": "object", "properties": {name: {"type": "string"} for name in _ASSERTION}})
+OAuthRefusal = Annotated[Response, Content(JSON_TYPE, form=TokenRefusal, is_error=True)]
+_TOKEN_STATUSES = {"invalid_client": 401, "temporarily_unavailable": 429}
+
+
+class BearerProblemError(ProblemError):
+    """The access token is missing, invalid or insufficient. The response says so as RFC 6750 requires."""
+
+    @override
+    def response(self, path: str = "") -> Response:
+        """Return the response, with the header ``WWW-Authenticate``."""
+        response = super().response(path)
+        error = "invalid_token" if self.status == 401 else "insufficient_scope"
+        response.headers["www-authenticate"] = "Bearer" if self.code == "token.missing" else f'Bearer error="{error}"'
+        return response
+
+
+def problem_of(error: Exception) -> ProblemError:
+    """Convert an error into the problem that the client gets."""
+    match error:
+        case LoginError():
+            return ProblemError(
+                STATUSES[error.failure],
+                error.code,
+                str(error),
+                field=error.field,
+                hint=hint_of(error.code) if error.hint is None else error.hint,
+                transaction=error.transaction,
+                retry_after_s=error.retry_after_s,
+                facts=error.facts,
+            )
+        case TokenError():
+            status = 403 if isinstance(error, ScopeError) else 401
+            return BearerProblemError(status, error.code, str(error), retry_after_s=error.retry_after_s)
+        case ProviderError():
+            return ProblemError(503, error.code, str(error), retry_after_s=AGAIN_S)
+    assert isinstance(error, ProblemError)
+    return error
+
+
+async def _answer_refusal(request: Request, error: Exception) -> Response:
+    """Answer a refusal that a route raised."""
+    return await answer_problem(request, problem_of(error))
+
+
+_REFUSALS: ErrorHandlers = dict.fromkeys((ProblemError, LoginError, TokenError, ProviderError), _answer_refusal)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Logins:
+    """The parts that act for people and programs.
+
+    ``about`` is the configuration without the parts that change: the provider's document and the protocol version.
+    """
+
+    authentication: Authentication
+    people: People
+    reads: Reads
+    joint_reads: JointReads
+    emergencies: Emergencies
+    candidates: Callable[[LoggedInPerson, CandidateRequest], Awaitable[Candidates]]
+    consent_requests: ConsentRequests
+    offices: Offices
+    about: Configuration
+    protocol_version: Callable[[], int]
+    on_damage: Callable[[DatabaseCorruptError], None]
+    on_report: Callable[[GatewayReport], None]
+    events: SecurityLog
+
+
+class OwnRoutes:
+    """Handles the routes. The request's scope contains the login."""
+
+    def __init__(self, logins: Logins) -> None:
+        """Use these parts."""
+        self._logins = logins
+
+    @route(f"GET {CONFIGURATION}", reveals=Reveals.NETWORK, anybody=True)
+    async def configuration(self) -> Configuration:
+        """Return the node's member, and where clients get tokens."""
+        provider, document = self._logins.authentication.provider, dict[str, Any]()
+        # ``KnownProvider`` logs the failure. Programs need no provider.
+        with suppress(ProviderError):
+            document = (await provider.get()).document if provider else document
+        version = self._logins.protocol_version()
+        return msgspec.structs.replace(self._logins.about, provider=document, protocol_version=version)
+
+    @route(f"POST {TOKEN}", reveals=Reveals.NOTHING, anybody=True, body=_TOKEN_REQUEST)
+    async def token(self, request: Request) -> Reply[IssuedToken] | OAuthRefusal:
+        """Issue an access token to a program for its signed assertion (SMART Backend Services)."""
+        headers = {"cache-control": "no-store"}
+        try:
+            if request.headers.get("content-type", "").partition(";")[0].strip().lower() != FORM.media_type:
+                raise TokenRequestError("invalid_request", f"the body must be {FORM.media_type}")
+            issued = self._logins.authentication.programs.issue(await request.body())
+        except TokenRequestError as error:
+            refusal, status = TokenRefusal(error=error.code, error_description=str(error)), 400
+            status = _TOKEN_STATUSES.get(error.code, status)
+            self._logins.events.write("login.failed", request.scope, status=status, code=error.code)
+            if status == 429:
+                headers["retry-after"] = str(60 * RETRY_AFTER_S)
+            return Response(msgspec.json.encode(refusal), status, headers, "application/json")
+        if program := self._logins.authentication.programs.find(issued.access_token):
+            self._logins.events.write("login", request.scope, client=program.client)
+        return Reply(msgspec.json.encode(issued), 200, headers)
+
+    @route(f"POST {GATEWAY_REPORT}", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GatewayReport))
+    async def gateway_report(self, request: Request) -> Confirmation:
+        """Note that a gateway runs, and when its certificates end.
+
+        A gateway sends this every ten seconds, without a token.
+        """
+        self._logins.on_report(decode_json(await request.body(), GatewayReport))
+        return Confirmation()
+
+    @route(f"GET {WHO}", reveals=Reveals.STAFF, tokens=True)
+    async def who(self, request: Request) -> Who:
+        """Return the person or program that the token belongs to, and what it permits."""
+        login: Login | ProgramLogin = request.scope["login"]
+        who = Who(
+            is_person=isinstance(login, Login),
+            client=login.client,
+            scopes=login.scopes,
+            token_id=login.token_id,
+            expires_s=login.expires_s,
+        )
+        if isinstance(login, Login):
+            did = await self._logins.people.find(login)
+            who = msgspec.structs.replace(
+                who,
+                did=None if did is None else encode_did(did),
+                role=login.role or None,
+                why_no_role=why_no_role(login),
+                fhir_user=login.fhir_user,
+                subject=login.subject,
+                purposes=login.purposes,
+                logged_in_s=login.logged_in_s,
+            )
+        return who
+
+    @route(f"POST {ENROLMENT}", reveals=Reveals.STAFF, staff=Scopes())
+    async def enrolment(self, request: Request) -> Enrolment:
+        """Enrol the person who is logged in, if necessary."""
+        who = await self._logins.people.act(_person(request))
+        return Enrolment(did=encode_did(who.did), role=who.person.role, until_s=who.person.valid_until_s)
+
+    @route(f"POST {STAFF}", reveals=Reveals.STAFF, tokens=True)
+    async def staff(self, request: Request) -> StaffLogin:
+        """Describe the person who has logged in at the pages for staff."""
+        return await self._logins.offices.describe(_person(request))
+
+    @route(f"POST {PERMITS}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(PermitRequest))
+    async def permits(self, request: Request) -> Permits:
+        """Ask the ledger for permits to read records."""
+        asked = decode_json(await request.body(), PermitRequest)
+        decided = await self._logins.reads.permit(await self._reader(request), asked)
+        return Permits(permits=decided.permits, refused=tuple(map(_refused, decided.refused)))
+
+    @route(f"POST {KEYS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(Accesses))
+    async def keys(self, request: Request) -> Keys:
+        """Request permitted records from their custodians, and return the decrypted keys.
+
+        For a permit of another token, the node requests a new one.
+        """
+        asked = decode_json(await request.body(), Accesses)
+        return await self._logins.reads.keys(await self._reader(request), asked.accesses)
+
+    @route(f"POST {READINGS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
+    async def readings(self, request: Request, confirm: bool = False) -> Readings:
+        """Read records: return permits, keys and contents together. The contents have at most 1 MiB together."""
+        asked = decode_json(await request.body(), ReadingRequest)
+        found = await self._logins.joint_reads.read(await self._reader(request), asked, confirms=confirm)
+        refused = tuple(map(_refused, found.refused))
+        return Readings(read=found.read, refused=refused, patients=found.patients, versions=found.versions)
+
+    @route(f"POST {CANDIDATES}", reveals=Reveals.RECORDS, staff=Scopes(), body=JSON.of(CandidateRequest))
+    async def candidates(self, request: Request) -> Candidates:
+        """Name the records that a search has to open, in their order."""
+        asked = decode_json(await request.body(), CandidateRequest)
+        return await self._logins.candidates(await self._logins.people.know(_person(request)), asked)
+
+    @route(
+        f"POST {CONSENT_REQUESTS}",
+        reveals=Reveals.NOTHING,
+        staff=Scopes("c", "Consent"),
+        body=JSON.of(ConsentRequest),
+        status=201,
+    )
+    async def consent_requests(self, request: Request) -> ConsentRequestId:
+        """Ask a patient for a consent."""
+        asked, login = decode_json(await request.body(), ConsentRequest), _person(request)
+        return await self._logins.consent_requests.ask(await self._logins.people.act(login), asked)
+
+    @route(f"POST {RECEIVED}", reveals=Reveals.NOTHING, staff=_READER, body=JSON.of(Accesses))
+    async def received(self, request: Request, wait: bool = True) -> Confirmation:
+        """Confirm on the ledger that the content was received.
+
+        After ``tx.not_committed`` or ``node.not_ready``, the node signs it again until it is committed.
+        """
+        asked = decode_json(await request.body(), Accesses)
+        await self._logins.reads.receive(await self._reader(request), asked.accesses, waits=wait)
+        return Confirmation()
+
+    @route(f"POST {EMERGENCIES}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(EmergencyRequest), status=201)
+    async def emergencies(self, request: Request) -> Emergency:
+        """Open an emergency. It needs a login of the last five minutes. One that is open already is answered again."""
+        asked = decode_json(await request.body(), EmergencyRequest)
+        return await self._logins.emergencies.open(await self._reader(request), asked)
+
+    @route(f"POST {VOUCHES}", reveals=Reveals.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
+    async def vouches(self, request: Request) -> Agreement:
+        """Agree to the emergency of a clinician at another hospital. It needs a login of the last five minutes."""
+        asked = decode_json(await request.body(), VouchRequest)
+        return await self._logins.emergencies.vouch(await self._reader(request), asked)
+
+    async def _reader(self, request: Request) -> Acting:
+        return await self._logins.people.act(_person(request))
+
+
+def _refused(unread: Unread) -> RefusedRead:
+    error = unread.error
+    return RefusedRead(
+        record=unread.record,
+        code=error.code,
+        detail=str(error),
+        hint=hint_of(error.code),
+        transaction=unread.transaction,
+        status=STATUSES[error.failure],
+        retry_after_s=error.retry_after_s,
+    )
+
+
+def _person(request: Request) -> Login:
+    login = request.scope["login"]
+    if not isinstance(login, Login):
+        raise ScopeError("token.scope", "programs cannot read records: a person must be logged in")
+    return login
+
+
+def create_own_app(logins: Logins) -> FastAPI:
+    """Return the routes that only the token socket has."""
+    app = DescribedApp(
+        title="CareTrace's token socket",
+        version="1",
+        openapi_url=None,
+        exception_handlers={
+            **_REFUSALS,
+            HTTPException: answer_http_error,
+            VaultError: partial(answer_disk_error, on_damage=logins.on_damage),
+            Exception: answer_bug,
+        },
+    )
+    app.login = "token"
+    RouteTable(add_routes(app, OwnRoutes(logins))).require_all_of(app)
+    return app
+
+
+# --- Handing admitted requests on -------------------------------------------------------------------------------------
+
+REQUESTS_MAX = 128
+OWN_ROUTES = tuple(each for each, _ in routes_of(OwnRoutes))
+_SPONSOR = "POST /v1/sponsor"
+
+
+class _Dispatcher:
+    """The ASGI app behind the gate, which chooses the app that answers."""
+
+    def __init__(self, logins: Logins, for_people: ASGIApp, for_operator: ASGIApp) -> None:
+        """``for_people`` answers requests that concern the ``caller`` in the scope; ``for_operator`` the others."""
+        self._offices = logins.offices
+        self._own = create_own_app(logins)
+        self._for_people = for_people
+        self._for_operator = for_operator
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer one request."""
+        declared: Route | None = scope.get("declared")
+        if declared is None or declared in OWN_ROUTES:
+            await self._own(scope, receive, send)
+        elif declared.name == _SPONSOR:
+            await self._have_signed(scope, receive, send)
+        else:
+            await (self._for_people if "caller" in scope else self._for_operator)(scope, receive, send)
+
+    async def _have_signed(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Let the member sign a call for an office. The signature leaves the node only after the journal has it."""
+        body, answer = await whole(receive), list[Message]()
+
+        async def hold(message: Message) -> None:
+            answer.append(message)
+
+        async def sign() -> bool:
+            await self._for_operator(scope, BodyReplay(body, receive), hold)
+            return bool(answer[0]["status"] == 200)
+
+        await self._offices.have_signed(scope["login"], scope["office"].office, body, sign)
+        for message in answer:
+            await send(message)
+
+
+def create_token_socket(
+    home: Home,
+    config: Config,
+    services: Services,
+    metrics: Metrics,
+    for_operator: ASGIApp,
+    on_report: Callable[[GatewayReport], None],
+) -> tuple[ASGIApp, OwedCalls]:
+    """Build the app of the token socket from the settings in ``[gateway]``, and the calls that it signs again.
+
+    The caller runs these calls while the app is served. ``on_report`` gets the reports of gateways.
+
+    Raises:
+        ConfigError: a program's key or scope cannot be used.
+    """
+    settings, custodian = config.gateway, services.custodian
+
+    def wall_s() -> float:
+        return services.wall_ms() / 1000
+
+    about, provider = _configuration(home, settings, services), None
+    if settings.issuer:
+        provider = KnownProvider(partial(provider_of, home, settings), people_rules(settings), wall_s)
+    programs = Programs(load_programs(home, settings.programs), about.token_url, wall_s)
+    folder = Folder(home.logins_folder)
+    on_new = partial(watch_new_people, metrics, settings.new_people_per_day)
+    keys = StaffKeys(folder, custodian.encryption_key, custodian.encryption_secrets, on_new)
+    calls = Calls(services, folder.path / "owed", keys)
+    journal = LoginJournal(folder.path, services.custodian.encryption_key)
+    emergencies = Emergencies(services, calls, journal)
+    reads = Reads(services, calls, journal, emergencies, metrics, settings.reads_per_hour)
+    people = People(services, keys, calls, lists_names=settings.names)
+    authentication, offices = Authentication(provider, programs), Offices(services, settings, people, journal, metrics)
+    for_people, table = create_routes(services, settings.url)
+    table = RouteTable((*OWN_ROUTES, *table.routes))
+    entrance = TokenEntrance(table, OWN_ROUTES, services, authentication, people, offices)
+    logins = Logins(
+        authentication=authentication,
+        people=people,
+        reads=reads,
+        joint_reads=JointReads(services, reads, emergencies),
+        emergencies=emergencies,
+        candidates=partial(find_candidates, services),
+        consent_requests=ConsentRequests(services, calls, journal),
+        offices=offices,
+        about=about,
+        protocol_version=lambda: version_in_force(services.ledger.state),
+        on_damage=services.on_damage,
+        on_report=on_report,
+        events=entrance.events,
+    )
+    gate = Gate(_Dispatcher(logins, for_people, for_operator), entrance, {**error_handlers(services), **_REFUSALS})
+    return Limits(gate, requests_max=REQUESTS_MAX), calls.owed
+
+
+def _configuration(home: Home, settings: GatewaySettings, services: Services) -> Configuration:
+    ca = ""
+    # If the file cannot be read, nobody can log in, and ``KnownProvider`` logs the reason.
+    with suppress(ProviderError):
+        ca = authority(home.resolve(settings.ca) if settings.ca else None)
+    return Configuration(
+        member=services.custodian.member,
+        chain_id=services.custodian.chain_id.hex(),
+        fhir_url=f"{settings.url}/fhir",
+        programs_url=f"{settings.url}/services/fhir",
+        token_url=f"{settings.url}/services/token",
+        issuer=settings.issuer,
+        provider={},
+        record_bytes_max=services.record_bytes_max,
+        classifies=True,
+        pages=pages_settings(settings, ca) if settings.client_id else None,
+    )

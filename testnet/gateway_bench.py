@@ -1,0 +1,466 @@
+"""The benchmark of the main job: a laboratory files results at one hospital, and physicians read them at another.
+
+All requests go through the gateways. Costs are the processor time of all nodes and gateways, until the last
+confirmation is committed. The load's own time and that of the login provider are left out.
+"""
+
+import json
+import os
+import random
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from typing import Any, Literal, get_args
+from urllib.parse import urlsplit
+
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import Json, Node
+from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import Grant, Provision
+from node.formats.fhir.elements import URI_SYSTEM
+from testnet.cluster import (
+    READY_TIMEOUT_S,
+    Cluster,
+    describe_gateway,
+    gateway_pid,
+    physician_token,
+    start_node,
+    stop_node,
+    uninterrupted,
+    wait_for,
+    why_not_started,
+)
+from testnet.machine import check_seconds, cpu_seconds, memory_mib, process_seconds
+from testnet.population import enrol, post_and_wait, signed
+from testnet.relay import Slowness, Weather, change_weather
+
+Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant"]
+CASES: tuple[Case, ...] = get_args(Case)
+"""In the order in which they run."""
+DISTANT: Case = "distant"
+"""This case needs a network with a relay, whose costs would change the others."""
+
+PATIENTS = 16
+RESULTS_EACH = 100
+TRANSACTION_ENTRIES = 50
+READS, READERS, READS_OF_MANY = 100, 32, 640
+SENDERS, POSTS = 16, 320
+CHART = {"AllergyIntolerance": 10, "MedicationRequest": 80, "Condition": 60, "Observation": 600}
+LARGE_MB = 200
+ROUND_TRIP_MS = 80
+INDEX_SAVED_S = 4.0
+"""Twice the time for which a node gathers changes before it saves its index for searches."""
+ALLERGIES = 2
+QUIET_S = 1.5
+"""A case ends when no block has come for so long."""
+_TIMEOUT_S = 120.0
+_IDLE_S = 5.0
+_LABORATORY = {"system": "http://terminology.hl7.org/CodeSystem/observation-category", "code": "laboratory"}
+_ACTIVE = {"system": "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical", "code": "active"}
+
+Figures = dict[str, Any]
+
+
+def _failed(detail: str) -> CareTraceError:
+    return CareTraceError("bench.failed", detail)
+
+
+# --- The load ---------------------------------------------------------------------------------------------------------
+
+
+class FhirClient:
+    """One login at a gateway, with a connection that stays open."""
+
+    def __init__(self, base: str, token: str) -> None:
+        """Connect when the first request is sent."""
+        self.base = base
+        self.token = token
+        self._connection = HTTPConnection(urlsplit(base).netloc, timeout=_TIMEOUT_S)
+        self._used = 0.0
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.close()
+
+    @contextmanager
+    def response(self, path: str, resource: Json | None = None) -> Iterator[HTTPResponse]:
+        """Get a path, or post a resource to it.
+
+        Raises:
+            CareTraceError: the gateway refuses, or does not answer.
+        """
+        headers = {"authorization": f"Bearer {self.token}", "content-type": "application/fhir+json"}
+        if time.monotonic() - self._used > _IDLE_S:
+            self.close()  # The gateway may close it at any moment.
+        try:
+            body = json.dumps(resource).encode() if resource else None
+            self._connection.request("POST" if body else "GET", urlsplit(self.base).path + path, body, headers)
+            response = self._connection.getresponse()
+            if response.status >= 300:
+                raise _failed(f"the gateway answered {response.status} for {path}: {response.read(1000)!r}")
+            yield response
+        except (OSError, HTTPException) as error:
+            raise _failed(f"the gateway did not answer for {path}: {error}") from None
+        self._used = time.monotonic()
+
+    def ask(self, path: str, resource: Json | None = None) -> Json:
+        """Return the resource that the gateway answers."""
+        with self.response(path, resource) as response:
+            answer: Json = json.load(response)
+            return answer
+
+    def matches(self, search: str) -> Iterator[Json]:
+        """Follow all pages of a search, and yield its matches."""
+        while search:
+            page = self.ask(search)
+            yield from (each["resource"] for each in page.get("entry", ()) if each["search"]["mode"] == "match")
+            following = (each["url"] for each in page["link"] if each["relation"] == "next")
+            search = next(following, "").removeprefix(self.base)
+
+    def count(self, search: str) -> int:
+        """Count the matches of a search."""
+        return sum(1 for _ in self.matches(search))
+
+
+@dataclass(slots=True)
+class Chart:
+    """A patient at the custodian: DID, id of the Patient, and the addresses of the records."""
+
+    did: str
+    id: str
+    records: list[str] = field(default_factory=list)
+
+
+def invented(kind: str, chart: Chart, number: int) -> Json:
+    """Return a resource of a patient that is like no other."""
+    subject = {"reference": f"Patient/{chart.id}"}
+    code = {"coding": [{"system": "urn:oid:2.999.3", "code": f"T{number % 40}"}], "text": f"Test {number % 40}"}
+    chance = random.SystemRandom()
+    when = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(chance.randrange(15 * 10**8, 17 * 10**8)))
+    result = {"status": "final", "category": [{"coding": [_LABORATORY]}], "code": code, "subject": subject}
+    prescription = {"status": "active", "intent": "order", "medicationCodeableConcept": code, "subject": subject}
+    elements: dict[str, Json] = {
+        "Observation": result
+        | {"effectiveDateTime": when, "valueQuantity": {"value": round(chance.random() * 9, 3), "unit": "mg/dL"}},
+        "Condition": {"code": code, "subject": subject, "onsetDateTime": when},
+        "MedicationRequest": prescription | {"authoredOn": when},
+        "AllergyIntolerance": {"clinicalStatus": {"coding": [_ACTIVE]}, "code": code, "patient": subject},
+    }
+    identifier = {"system": "urn:oid:2.999.2", "value": os.urandom(8).hex()}
+    return {"resourceType": kind, "identifier": [identifier], **elements[kind]}
+
+
+def _laboratory(cluster: Cluster) -> FhirClient:
+    described = describe_gateway(cluster, cluster.places[0])
+    return FhirClient(described["programs_fhir"], described["program_token"])
+
+
+def new_charts(cluster: Cluster, count: int) -> list[Chart]:
+    """Register patients at the first hospital, who let the second one read."""
+    custodian, reading = cluster.places[:2]
+    chain_id, node = cluster.genesis().chain_id, Node(custodian.name, custodian.socket, _TIMEOUT_S)
+    service_key = bytes.fromhex(node.get("/v1/status", Json)["service_key"])
+    patients, _ = enrol(chain_id, node, service_key, custodian.name, count)
+    grant = Grant(Provision(effect="permit", members=(reading.name,), actions=("read",), purposes=("TREAT",)), None)
+    post_and_wait(node, [signed(chain_id, each, "consent.grant", grant) for each in patients])
+    charts = []
+    with closing(_laboratory(cluster)) as laboratory:
+        for did in (encode_did(each.key) for each in patients):
+            numbers = [{"system": "urn:oid:2.999.1", "value": did[-12:]}, {"system": URI_SYSTEM, "value": did}]
+            made = laboratory.ask("/Patient", {"resourceType": "Patient", "identifier": numbers})
+            charts.append(Chart(did, made["id"]))
+    return charts
+
+
+def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient, int], object]) -> Figures:
+    """Let each client send one request after the other, until ``count`` are answered. Return their times."""
+    numbers, times_ms = iter(range(count)), list[float]()
+
+    def work(client: FhirClient) -> None:
+        with closing(client):
+            for number in numbers:
+                began = time.perf_counter()
+                send(client, number)
+                times_ms.append((time.perf_counter() - began) * 1000)
+
+    with ThreadPoolExecutor(len(clients)) as pool:
+        try:
+            list(pool.map(work, clients))
+        finally:
+            list(numbers)  # After an error or Ctrl-C, the others send nothing more.
+    cuts = statistics.quantiles(times_ms, n=100, method="inclusive")
+    return {"p50_ms": round(cuts[49], 1), "p99_ms": round(cuts[98], 1)}
+
+
+# --- The cases --------------------------------------------------------------------------------------------------------
+
+
+class MainJob:
+    """Runs the cases on a new test network with gateways. Each method of a case returns its figures."""
+
+    def __init__(self, cluster: Cluster, history: int, chart_times: int = 1) -> None:
+        """``history`` counts the records of the patient with a long file. ``chart_times`` multiplies ``CHART``."""
+        self._cluster = cluster
+        self._history = history
+        self._chart_counts = {kind: count * chart_times for kind, count in CHART.items()}
+        self._custodian, self._reading, *_ = cluster.places
+        self._node = Node(self._custodian.name, self._custodian.socket, _TIMEOUT_S)
+        self._charts = new_charts(self._cluster, PATIENTS)
+
+    def run(self, cases: Sequence[Case], tell: Callable[[str], None]) -> dict[str, Figures]:
+        """Return the figures of these cases. ``bulk`` runs with all but ``distant``: it files what they read."""
+        figures, wanted = dict[str, Figures](), {*cases, "bulk"} if {*cases} - {DISTANT} else {*cases}
+        for case in (each for each in CASES if each in wanted):
+            tell(f"measuring the case {case}")
+            figures[case] = getattr(self, case)()
+        return figures
+
+    def bulk(self) -> Figures:
+        """File results in transactions, one after the other."""
+        count = PATIENTS * RESULTS_EACH
+
+        def send(client: FhirClient, number: int) -> None:
+            self._file(client, self._charts[number % PATIENTS], "Observation", TRANSACTION_ENTRIES)
+
+        laboratory = _laboratory(self._cluster)
+        return self._measure(count, partial(_drive, [laboratory], count // TRANSACTION_ENTRIES, send))
+
+    def posts(self) -> Figures:
+        """File single results, from several senders at once."""
+
+        def send(client: FhirClient, number: int) -> None:
+            client.ask("/Observation", invented("Observation", self._charts[number % PATIENTS], number))
+
+        first = _laboratory(self._cluster)
+        senders = [FhirClient(first.base, first.token) for _ in range(SENDERS)]
+        return self._measure(POSTS, partial(_drive, senders, POSTS, send))
+
+    def read(self) -> Figures:
+        """Let one physician read one record after the other."""
+        return self._reads(1, READS)
+
+    def readers(self) -> Figures:
+        """Let many physicians do so at once."""
+        return self._reads(READERS, READS_OF_MANY)
+
+    def _reads(self, readers: int, count: int) -> Figures:
+        """Each read is the first of its login and record, so it takes all three transactions."""
+        records = [each for some in zip(*(chart.records for chart in self._charts), strict=False) for each in some]
+        clients = [self._physician(number) for number in range(readers)]
+
+        def send(client: FhirClient, number: int) -> None:
+            if "valueQuantity" not in client.ask(f"/{records[number]}"):
+                raise _failed(f"{records[number]} came without its value")
+
+        figures = self._measure(count, partial(_drive, clients, count, send), is_read=True)
+        for record in records[count - READERS : count]:
+            lines = self._node.get(f"/v1/audit/records/{record.rpartition('/')[2]}", Json)["entries"]
+            if {each.get("received") for each in lines if each["action"] == "read"} != {True}:
+                raise _failed(f"the trail of {record} does not confirm its read")
+        return figures
+
+    def chart(self) -> Figures:
+        """Search for all records of a patient: first for the allergies, and then for the other types at once."""
+        return self._chart(lambda: None)
+
+    def distant(self) -> Figures:
+        """Do the same while all hospitals are far from each other."""
+        # The relay delays a packet at both of its ends.
+        far = {each.name: Slowness(ROUND_TRIP_MS // 4, 0, 0, 0) for each in self._cluster.places}
+        figures = self._chart(partial(change_weather, self._cluster, Weather(slow=far)))
+        return figures | {"round_trip_ms": ROUND_TRIP_MS}
+
+    def _chart(self, after_filing: Callable[[], object]) -> Figures:
+        (chart,) = new_charts(self._cluster, 1)
+        with closing(_laboratory(self._cluster)) as laboratory:
+            for kind, count in self._chart_counts.items():
+                self._file(laboratory, chart, kind, count)
+        login = self._physician(0)
+        after_filing()
+
+        def search(kind: str) -> None:
+            with closing(FhirClient(login.base, login.token)) as client:
+                found = client.count(f"/{kind}?_count=200&patient.identifier={chart.did}")
+            if found != self._chart_counts[kind]:
+                raise _failed(f"a search found {found} of {self._chart_counts[kind]} resources of the type {kind}")
+
+        def search_all() -> Figures:
+            first, *others = CHART
+            search(first)
+            with ThreadPoolExecutor(len(others)) as pool:
+                list(pool.map(search, others))
+            return {}
+
+        return self._measure(sum(self._chart_counts.values()), search_all, is_read=True)
+
+    def history(self) -> Figures:
+        """After a restart, file a result and search for allergies: in a long file, and in one with a tenth of it."""
+        short, long = new_charts(self._cluster, 2)
+        with closing(_laboratory(self._cluster)) as laboratory:
+            self._file(laboratory, short, "Observation", self._history // 10)
+            self._file(laboratory, long, "Observation", self._history)
+            for chart in (short, long):
+                self._file(laboratory, chart, "AllergyIntolerance", ALLERGIES)
+        time.sleep(INDEX_SAVED_S)
+        with uninterrupted():
+            stop_node(self._custodian)
+            start_node(self._custodian)
+        wait_for(self._cluster.places, why_not_started, READY_TIMEOUT_S)
+
+        def post(chart: Chart) -> Figures:
+            laboratory.ask("/Observation", invented("Observation", chart, 0))
+            return {}
+
+        with closing(_laboratory(self._cluster)) as laboratory:
+            for chart in self._charts[:8]:  # The node loads its code and its tables.
+                post(chart)
+            small, large = (self._measure(1, partial(post, chart)) for chart in (short, long))
+        ratio = round(large["cpu_ms"] / small["cpu_ms"], 2)
+        figures = {"records": self._history, "cpu_ms_at_a_tenth": small["cpu_ms"], "ratio": ratio}
+        return large | figures | {"search_ratio": self._search_ratio(short, long)}
+
+    def _search_ratio(self, short: Chart, long: Chart) -> float:
+        """Return how many times more the first search for allergies costs in the long file."""
+
+        def search(chart: Chart) -> Figures:
+            if (found := client.count(f"/AllergyIntolerance?patient.identifier={chart.did}")) != ALLERGIES:
+                raise _failed(f"a search found {found} of {ALLERGIES} allergies")
+            return {}
+
+        with closing(self._physician(0)) as client:
+            small, large = (self._measure(1, partial(search, chart), is_read=True) for chart in (short, long))
+        return float(round(large["cpu_ms"] / small["cpu_ms"], 2))
+
+    def plain(self) -> Figures:
+        """Let many clients read from a server that has only SQLite. Only its processor time counts."""
+        command = (sys.executable, "-P", "-m", "testnet.plain_server", str(self._cluster.folder / "plain.db"))
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+            assert server.stdout is not None
+            if not (port := server.stdout.readline().strip()):
+                raise _failed("the plain server has not started")
+            clients = [FhirClient(f"http://127.0.0.1:{port}/fhir", "none") for _ in range(READERS)]
+            resources = (invented("Observation", self._charts[0], number) for number in range(READS_OF_MANY))
+            ids = [clients[0].ask("/Observation", each)["id"] for each in resources]
+
+            def send(client: FhirClient, number: int) -> None:
+                if "valueQuantity" not in client.ask(f"/Observation/{ids[number]}"):
+                    raise _failed("the plain server has answered without a value")
+
+            load = partial(_drive, clients, len(ids), send)
+            return self._measure(len(ids), load, used_s=lambda: {"server": process_seconds(server.pid)})
+
+    def large(self) -> Figures:
+        """Read a large picture. Its costs are for one megabyte."""
+        size_bytes = LARGE_MB * 10**6
+        with tempfile.TemporaryFile(dir=self._cluster.folder) as file:
+            file.write(b"\x89PNG\r\n".ljust(size_bytes % (1 << 20), b"\0"))
+            file.writelines(os.urandom(1 << 20) for _ in range(size_bytes >> 20))
+            file.seek(0)
+            about = {"patient": self._charts[0].did, "category": "imaging"}
+            made = self._node.upload("/v1/records", file, size_bytes, Json, **about)
+        self._node.get_bytes(f"/v1/transactions/{made['transaction']}/receipt", wait_s=30)
+        client, pid = self._physician(0), gateway_pid(self._cluster, self._reading)
+        before_mib = memory_mib(pid, "VmRSS")
+
+        def fetch() -> Figures:
+            began = time.perf_counter()
+            with closing(client), client.response(f"/Binary/{made['record']}") as response:
+                first_byte_s = round(time.perf_counter() - began, 2)
+                if sum(map(len, iter(partial(response.read, 1 << 20), b""))) != size_bytes:
+                    raise _failed("the large record came with another length")
+            return {"first_byte_s": first_byte_s, "gateway_growth_mib": memory_mib(pid, "VmHWM") - before_mib}
+
+        return self._measure(LARGE_MB, fetch, is_read=True)
+
+    def _measure(
+        self,
+        count: int,
+        load: Callable[[], Figures],
+        *,
+        is_read: bool = False,
+        used_s: Callable[[], dict[str, float]] | None = None,
+    ) -> Figures:
+        """Run a load, and divide its costs by ``count``. After reads, blocks go on until all are confirmed."""
+        check_s, height = check_seconds(), self._node.get("/v1/status", Json)["height"]
+        used_s = used_s or self._cpu_seconds
+        before, began = used_s(), time.time()
+        figures = load()
+        ended = time.time()
+        status = self._last_block() if is_read else None
+        time.sleep(0 if is_read else 0.05)  # The other nodes commit the last block a moment later.
+        used = {name: seconds - before[name] for name, seconds in used_s().items()}
+        blocks = (status or self._node.get("/v1/status", Json))["height"] - height
+        check_s, each_s = (check_s + check_seconds()) / 2, sum(used.values()) / count
+        return figures | {
+            "count": count,
+            "seconds": round(ended - began, 2),
+            "per_second": round(count / (ended - began), 1),
+            "cpu_ms": round(each_s * 1000, 2),
+            "cpu_ms_of": {name: round(seconds / count * 1000, 2) for name, seconds in used.items()},
+            "check_us": round(check_s * 1e6, 1),
+            "checks": round(each_s / check_s),
+            "blocks": round(blocks / count, 3),
+            "confirmed_after_s": status and round(max(0, status["time_ms"] / 1000 - ended), 2),
+        }
+
+    def _last_block(self) -> Json:
+        """Wait until blocks have stopped, and return the custodian's status."""
+        while True:
+            time.sleep(QUIET_S)
+            status = self._node.get("/v1/status", Json)
+            if time.time() - status["time_ms"] / 1000 >= QUIET_S and not status["mempool"]:
+                return status
+
+    def _cpu_seconds(self) -> dict[str, float]:
+        places = self._cluster.places
+        gateways = {f"gateway {each.name}": gateway_pid(self._cluster, each) for each in places if each.gateway}
+        nodes = {each.name: cpu_seconds(each) for each in places}
+        return nodes | {name: process_seconds(pid) for name, pid in gateways.items()}
+
+    def _physician(self, number: int) -> FhirClient:
+        """Return a new login of a physician who is enrolled, and has read something before."""
+        base, token = f"http://{self._reading.gateway}/fhir", partial(physician_token, self._cluster, self._reading)
+        with closing(FhirClient(base, token(number))) as earlier:
+            earlier.count(f"/AllergyIntolerance?patient.identifier={self._charts[0].did}")
+        return FhirClient(base, token(number))
+
+    @staticmethod
+    def _file(laboratory: FhirClient, chart: Chart, kind: str, count: int) -> None:
+        for first in range(0, count, TRANSACTION_ENTRIES):
+            resources = (invented(kind, chart, each) for each in range(first, min(count, first + TRANSACTION_ENTRIES)))
+            entries = [{"resource": each, "request": {"method": "POST", "url": kind}} for each in resources]
+            answer = laboratory.ask("", {"resourceType": "Bundle", "type": "transaction", "entry": entries})
+            responses = [each["response"] for each in answer["entry"]]
+            if {each["status"] for each in responses} != {"201 Created"}:
+                raise _failed(f"not all entries of a transaction became new records: {responses}")
+            chart.records += (each["location"] for each in responses)
+
+
+def report_lines(figures: dict[str, Figures]) -> list[tuple[str, str]]:
+    """Return the name and the text of each figure."""
+    names = {
+        "read": "a read alone",
+        "readers": f"a read among {READERS} readers",
+        "chart": "a record of a whole chart",
+        "bulk": "a record filed in bulk",
+        "posts": f"a record posted by {SENDERS} senders",
+    }
+    costs = "{checks} checks, {cpu_ms} ms of processor time, {blocks} blocks; {per_second} a second"
+    lines = [(name, costs.format(**figures[case])) for case, name in names.items() if case in figures]
+    others = (
+        ("plain", "a read from plain SQLite", "{checks} checks, {cpu_ms} ms of processor time; {per_second} a second"),
+        ("distant", "a distant chart", "{seconds} s for {count} records, with round trips of {round_trip_ms} ms"),
+        ("history", "first result, long file", "{ratio} times the cost at a tenth of its {records} records"),
+        ("history", "allergies, long file", "{search_ratio} times the cost at a tenth of its {records} records"),
+        ("large", f"a record of {LARGE_MB} MB", "the gateway grows by {gateway_growth_mib} MiB"),
+        ("readers", "confirmations", "{confirmed_after_s} s after the last read"),
+    )
+    return lines + [(name, text.format(**figures[case])) for case, name, text in others if case in figures]

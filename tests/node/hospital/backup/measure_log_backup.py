@@ -1,0 +1,55 @@
+"""Measures backups of a growing access log: ``python -m tests.node.hospital.backup.measure_log_backup LINES``.
+
+The month has that many lines of 30,000 patients, written by SQL. Before each backup 1,000 more arrive, as in five
+minutes of a large hospital. The time is processor time of the whole command. At the end, the month is restored.
+The first backup of an hour also makes a checked copy, which is measured alone.
+"""
+
+import sys
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+from time import process_time
+
+from node.config import Home
+from node.hospital.access_log.databases import MONTH_SCHEMA
+from node.hospital.backup.backups import restore
+from node.hospital.backup.sets import Backups
+from node.hospital.backup.snapshots import checked_copy
+from storage.sqlite import number_in
+from tests.node.hospital.backup.measure_backup import IDENTITY, TURNS, back_up, fill
+from tests.support.backed_up import ignored
+
+NEW = 1000
+ADD = """
+WITH RECURSIVE times(ms) AS (SELECT ?1 UNION ALL SELECT ms + 1 FROM times LIMIT ?2)
+INSERT INTO lines SELECT abs(random()) % 30000, ms, 0, abs(random()) % 1500, '', randomblob(64), '', '', NULL, NULL
+    FROM times
+"""
+
+
+def main(folder: Path, lines: int) -> None:
+    fill(folder, 1000)
+    backups, month, turns = Backups(folder / "backups"), f"own_log/{datetime.now(UTC):%Y-%m}.db", []
+    with closing(MONTH_SCHEMA.open(folder / "north" / month)) as file:
+        file.execute("PRAGMA cache_size = -500000")
+        for turn, count in enumerate([lines, *[NEW] * TURNS]):
+            with file:
+                file.execute(ADD, (turn * (lines + NEW), count))
+            before, seconds = {*backups.months_folder.glob("*")}, back_up(folder)
+            turns.append((seconds, sum(path.stat().st_size for path in {*backups.months_folder.glob("*")} - before)))
+    for name, some in (("first of a day", turns[:1]), ("later ones", turns[1:])):
+        seconds, size_bytes = map(median, zip(*some, strict=True))
+        sys.stdout.write(f"{name}: {seconds:.1f} s, {size_bytes / 1e6:.1f} MB\n")
+    began_s = process_time()
+    with checked_copy(folder / "north" / month):
+        sys.stdout.write(f"first of an hour: {process_time() - began_s:.1f} s more\n")
+    assert not restore(backups, backups.newest(), [IDENTITY], Home(folder / "new"), ignored).missing_files
+    assert number_in(folder / "new" / month, "SELECT count(*) FROM lines") == lines + NEW * TURNS
+
+
+if __name__ == "__main__":
+    with TemporaryDirectory() as scratch:
+        main(Path(scratch), int(sys.argv[1]))

@@ -1,0 +1,443 @@
+"""East adopts north's backup, and its node takes it in: interrupted, twice, and after an erasure."""
+
+import json
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+from pyrage import x25519
+
+from caretrace.keys.did import encode_did
+from caretrace.keys.keyfile import create_key_file, load_key_file
+from caretrace.protocol.codec import encode, typed_id
+from caretrace.protocol.members import AssignPrefix
+from caretrace.protocol.product import lot_id
+from caretrace.protocol.record import RequestErasure
+from caretrace.protocol.signatures import sign
+from cli.home import NewHome, create_home
+from node.config import Home, load_config
+from node.formats.analysis.identity_keys import RECORD_URN
+from node.formats.fhir.patient_matching import Demographics
+from node.hospital.access_log.entries import Access, Line
+from node.hospital.access_log.login_journal import unseal_journals
+from node.hospital.access_log.store import Complaint
+from node.hospital.backup.backups import AdoptedBackup, adopt, create
+from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, Backups
+from node.hospital.mail.mailer import Mailbox, MailStore, Progress, Subscriber
+from node.hospital.member.custodian import payer_for
+from node.hospital.people import patient_index, unclaimed
+from node.hospital.people.key_backups import BoxList, KeyBox
+from node.hospital.people.patient_index import PatientNames
+from node.hospital.people.unclaimed import IdentityCheck, Objection
+from node.hospital.records.held_records import load_links
+from node.hospital.records.patient_transfers import Newcomers
+from node.hospital.records.store_maintenance import StaleKeys
+from node.hospital.records.uploads import About
+from node.hospital.supply_chain.epcis.store import EventStore
+from node.hospital.vault.errors import VaultFullError
+from node.hospital.vault.vault import Vault
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.record_state import load_holders
+from node.runtime.adoptions import Adoptions
+from tests.node.hospital.records.test_registrations import accept_without_quorum, first_block_after, settle
+from tests.support.arrivals import drop_old_blocks
+from tests.support.backed_up import NOW, ignored
+from tests.support.council import merge, vote_for
+from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, content_of, erasing, read
+from tests.support.json_views import as_json
+from tests.support.live_node import MemberNode, all_is_done
+from tests.support.served import until
+from tests.support.small_ledger import Actor
+from tests.support.story import DAY_S
+from tests.support.supply import GTIN, LOT, PREFIX
+
+PAT, NUMBER = Actor("pat"), "urn:oid:2.999.1|4712"
+
+
+class Merger(Hospitals):
+    """North has a home with pia's record. East's node has north's encryption key, as after a restart."""
+
+    def __init__(self, folder: Path, version: int = 3) -> None:
+        self.old, self.home = Home(folder / "north"), Home(folder / "east")
+        address = "/ip4/127.0.0.1/tcp/4101"
+        for home in (self.old, self.home):
+            name = home.path.name
+            create_home(
+                NewHome(
+                    home=home,
+                    name=name,
+                    listen=(address,),
+                    advertise=address,
+                    organisation_key=folder / f"{name}.key",
+                    passphrase=None,
+                    organisation_passphrase=None,
+                )
+            )
+        super().__init__(folder, version=version)
+        secrets = load_key_file(self.old.key_file).open_secrets(None)
+        self.old.key_file.unlink()
+        (old_secret,) = self.north.custodian.encryption_secrets
+        create_key_file(self.old.key_file, "node", secrets | {"encryption": old_secret}, None)
+        self.east = self.east.with_key_of(self.north)
+        self.backups, self.identity = Backups(folder / "backups"), x25519.Identity.generate()
+
+    def names(self, node: MemberNode) -> PatientNames:
+        return PatientNames(node.data_keys, node.patient_numbers)
+
+    def back_up(self) -> None:
+        now, to = NOW + timedelta(days=len(self.backups.names())), [self.identity.to_public()]
+        create(self.old, load_config(self.old, {}), self.chain.genesis.chain_id, self.backups, to, now, NOW, ignored)
+
+    def adopt(self, **other) -> AdoptedBackup:
+        given = {
+            "home": self.home,
+            "chain_id": self.chain.genesis.chain_id,
+            "own_name": "east",
+            "own_passphrase": None,
+            "vault": Vault(self.east.vault.files),
+            "open_keys": lambda files: [each.open_secrets(None)["encryption"] for each in files],
+            "progress": ignored,
+        }
+        return adopt(self.backups, self.backups.newest(), [self.identity], **given | other)
+
+    def vote(self) -> None:
+        merge(self.chain, "north", "east")
+
+    async def take_in(self) -> list[str]:
+        """Start east's node, let it take in what it can, and return its warnings."""
+        east = self.east
+        same = ("custodian", "data_keys", "vault", "label_keys", "wholes", "known", "key_boxes", "staff", "own_log")
+        parts = SimpleNamespace(
+            **{name: getattr(east, name) for name in (*same, "mailer", "trade", "context", "deposits", "forgetting")},
+            closures=east.closures,
+            messages=east.messages,
+            config=SimpleNamespace(name="east"),
+            opened=SimpleNamespace(ledger=self.chain.kept),
+            genesis=self.chain.genesis,
+            patient_names=self.names(east),
+            patient_numbers=east.patient_numbers,
+            capture=SimpleNamespace(store=None),
+            trade_problem="",
+            newcomers=Newcomers(east.context, east.data_keys, east.labels, east.key_boxes),
+            stale_keys=StaleKeys(east.context, east.vault, east.data_keys, lambda: None),
+        )
+        async with erasing(self.chain, east) as parts.erasures:
+            adoptions, parts.followers = (
+                Adoptions(self.home, parts),
+                [parts.erasures, east.deposits.registrations, *east.trade.followers],
+            )
+            await adoptions.step()
+        return list(adoptions.warnings.values())
+
+    async def is_served(self) -> bool:
+        access = self.permit()
+        released, blob = await self.south.reader.fetch_key(access), await blob_of(self.south, access)
+        return read(released, blob, self.release(access), BEN) == CONTENT
+
+
+@pytest.fixture
+def merger(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Merger]:
+    monkeypatch.setattr(patient_index, "_FIRST_BIRTH", patient_index.date(2026, 1, 1))
+    made = Merger(tmp_path, getattr(request, "param", 3))
+    yield made
+    made.chain.close()
+
+
+def fail(*_: object) -> None:
+    raise VaultFullError("the disk is full")
+
+
+async def test_a_backup_that_is_adopted_after_the_vote_is_indexed_for_searches(merger: Merger) -> None:
+    index = merger.east.catalogue.index
+    merger.back_up()
+    merger.vote()
+    await index.step()
+    assert not await index.keys_due()
+
+    merger.adopt()
+    await merger.take_in()
+
+    assert await index.keys_due()
+
+
+@pytest.mark.parametrize("merger", [3, 5], indirect=True, ids=["seals by key agreement", "symmetric seals"])
+async def test_an_adoption_goes_on_after_each_interruption(merger: Merger, monkeypatch: pytest.MonkeyPatch) -> None:
+    merger.back_up()
+    with pytest.raises(VaultFullError):
+        merger.adopt(progress=fail)
+    assert (list(merger.home.adopted_folder.iterdir()), merger.home.retired_key_files) == ([], [])
+
+    assert merger.adopt() == merger.adopt() == AdoptedBackup("north", 1, {}, "")
+
+    assert len(merger.home.retired_key_files) == 1
+    assert list(merger.home.adopted_folder.glob("*/keys/*.key")) == []
+    assert "waits for the vote" in (await merger.take_in())[0]
+    assert sorted(merger.east.data_keys.records()) == []
+    merger.vote()
+    with monkeypatch.context() as broken:
+        broken.setattr(merger.east.data_keys, "keep", fail)
+        assert "the disk is full" in (await merger.take_in())[0]
+    assert await merger.take_in() == []
+    assert await merger.is_served()
+    assert list(merger.home.adopted_folder.iterdir()) == []
+
+
+@pytest.mark.parametrize("by_north", [True, False])
+async def test_a_record_that_was_erased_after_the_backup_does_not_come_back(merger: Merger, by_north: bool) -> None:
+    merger.back_up()
+    assert merger.chain.do("record.request_erasure", RequestErasure(merger.record), [PIA]).code == "ok"
+    if by_north:
+        async with erasing(merger.chain, merger.north):
+            await all_is_done()
+    merger.vote()
+
+    for _ in range(2):
+        merger.adopt()
+        assert await merger.take_in() == []
+        # A successor keeps the key of its predecessor's registrations, which is about no patient.
+        merger.east.data_keys.forget_known(unclaimed._ADOPTED_SEEDS)
+        assert merger.east.files() == ["datakeys/names.key"]
+
+
+async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_key(
+    merger: Merger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_confirmed() -> bool:
+        state = merger.chain.kept.state
+        return load_holders(state, merger.record, RECORDS.get(state, merger.record)).status() == "complete"
+
+    async def fail(*_: object) -> None:
+        assert merger.chain.do("record.request_erasure", RequestErasure(merger.record), [PIA]).code == "ok"
+        await all_is_done()
+        raise VaultFullError
+
+    merger.back_up()
+    merger.vote()
+    merger.adopt()
+    with monkeypatch.context() as patch:
+        patch.setattr("node.runtime.adoptions._Adoption.take_in", fail)
+        assert "cannot be taken in" in "".join(await merger.take_in())
+    assert not is_confirmed()
+
+    assert await merger.take_in() == []
+    async with erasing(merger.chain, merger.east):
+        await all_is_done()
+    assert is_confirmed()
+
+
+async def test_a_successor_keeps_the_objections_and_the_checks_of_identity(merger: Merger) -> None:
+    cause, desk = patient_index.Cause(1, "Carla", ""), merger.north.registrar
+    desk.objections.add(Objection("urn:north|4712", cause))
+    desk.checks.add(PIA.key, IdentityCheck(bytes(32), "photo-id", cause))
+    merger.back_up()
+    merger.vote()
+
+    for _ in range(2):
+        merger.adopt()
+        assert await merger.take_in() == []
+
+    assert merger.east.registrar.objections.all() == desk.objections.all() != []
+    assert merger.east.registrar.checks.of(PIA.key) == desk.checks.of(PIA.key) != []
+
+
+async def test_a_backup_of_another_network_or_with_unknown_keys_is_not_taken(merger: Merger) -> None:
+    merger.back_up()
+    for wrong in ({"chain_id": bytes(32)}, {"own_name": "north"}):
+        with pytest.raises(BackupError) as refused:
+            merger.adopt(**wrong)
+        assert refused.value.code == "backup.other_home"
+    merger.adopt()
+    merger.vote()
+
+    next(merger.home.adopted_folder.glob(f"*/{OLD_KEY_FILE}")).write_bytes(merger.east.custodian.encryption_key)
+
+    assert "never had" in (await merger.take_in())[0]
+    assert sorted(merger.east.data_keys.records()) == []
+
+
+async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anothers_number(merger: Merger) -> None:
+    north, east, chain, now_ms = merger.north, merger.east, merger.chain, merger.chain.time_ms
+    chain.register(PAT, "east")
+    for node, who, person in ((north, PIA, Demographics("Pia", "Weiss")), (east, PAT, Demographics("Pat", "Ost"))):
+        await node.patient_numbers.link(who.key, [NUMBER])
+        merger.names(node).learn(who.key, [NUMBER], person)
+    part = (
+        await north.deposits.take(
+            content_of(b"a part"), About(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
+        )
+    ).record
+    await north.wholes.add(PIA.key, {(merger.record, part)})
+    box = KeyBox(
+        place=b"p" * 32, key=PIA.key, kind="sheet", made_s=0, site="", credential=b"", sealed=b"her sealed key"
+    )
+    boxes = encode(BoxList(chain.genesis.chain_id, PIA.key, 1, 0, None, (box,)))
+    await north.key_boxes.change(PIA.key, encode((boxes, PIA.key, sign(PIA.seed, b"CARETRACE/key-boxes/1" + boxes))))
+    mailbox = Mailbox(
+        id="m", address="pia@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms
+    )
+    MailStore(merger.old.mail_file, north.custodian, north.store).keep(
+        PIA.key, Subscriber(mailbox), [], Progress(0), now_ms
+    )
+    line = Line(
+        time_ms=now_ms, who="u1", name="A Clerk", act="read", what="chart", purpose="", outcome="ok", source="ehr"
+    )
+    north.own_log.take([Access(NUMBER, line, "clerk"), Access(NUMBER, line, "clerk", 2)], now_ms)
+    await north.sealer.seal_if_due()
+    north.own_log.keep_complaint(encode_did(PIA.key), Complaint("17", "a neighbour knew", "kim", now_ms))
+    merger.old.logins_folder.mkdir(exist_ok=True)
+    for name, content in (("a" * 64, b"a kept key"), ("journal-2027-01.jsonl", b"one\ntwo\n")):
+        (merger.old.logins_folder / name).write_bytes(content)
+    goods = north.trade.book.new_key()
+    await trio.to_thread.run_sync(merger.back_up)
+    merger.vote()
+
+    for _ in range(2):
+        await trio.to_thread.run_sync(merger.adopt)
+        assert await merger.take_in() == []
+
+    pia, pat = merger.names(east).by_did(PIA.key), merger.names(east).by_number(NUMBER)
+    assert (pia.person.family, pia.numbers, pat.did) == (
+        "Weiss",
+        (f"urn:caretrace:patient-number:north:{NUMBER}",),
+        PAT.key,
+    )
+    assert [(each.line.source, each.role) for each in east.own_log.lines_of(pia.numbers).lines] == [
+        ("north/ehr", "clerk")
+    ] * 2
+    assert (east.own_log.lines_of([NUMBER]).lines, east.own_log.sources()) == ([], [])
+    await east.sealer.seal_if_due()
+    assert [len(each.lines) for each in east.own_log.page(pia.numbers[0]).sealed] == [2]
+    assert [each.number for each in east.own_log.complaints_of([encode_did(PIA.key)])] == ["north/17"]
+    assert set(load_links(east.data_keys, PIA.key).all) == {(merger.record, part)}
+    assert await east.key_boxes.find(box.place) == box.sealed
+    assert (await east.mailer.subscriptions.show(PIA.key)).confirmed == mailbox
+    assert (merger.home.logins_folder / ("a" * 64)).read_bytes() == b"a kept key"
+    unseal_journals(merger.home.logins_folder, east.custodian.encryption_secrets)
+    assert (merger.home.logins_folder / "journal-2027-01.jsonl").read_bytes().split() == [b"one", b"two"]
+    assert east.trade.book.seed_of(goods) == north.trade.book.seed_of(goods)
+
+
+async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: Merger) -> None:
+    north, east, lot = merger.north.trade, merger.east.trade, lot_id(GTIN, LOT)
+    vote_for(merger.chain, AssignPrefix("north", PREFIX, True), "north", "south", "west")
+    await north.desk.commission(GTIN, LOT, merger.chain.time_s + DAY_S, ["A1", "A2"])
+    await north.counter.recall(GTIN, LOT, [], 1)
+    merger.back_up()
+    merger.adopt()
+    merger.vote()
+
+    async with trio.open_nursery() as nursery:
+        for follower in east.followers:
+            nursery.start_soon(follower.run)
+        await until(lambda: east.book.answered_ms is not None)
+        assert await merger.take_in() == []
+        await until(
+            lambda: {"member": "east", "held": 2, "dispensed": 0} in as_json(east.inventory.of_lot(lot))["holders"]
+        )
+        nursery.cancel_scope.cancel()
+
+
+def test_adopted_events_get_new_numbers_and_keep_their_things(tmp_path: Path) -> None:
+    with closing(EventStore(tmp_path / "own.db")) as own, closing(EventStore(tmp_path / "old.db")) as old:
+        for store, ids in ((own, ["shared"]), (old, ["old", "shared"])):
+            with store._file as file:
+                for number, name in enumerate(ids, 1):
+                    row = (number, name, b"[]", b"{}")
+                    file.execute("INSERT INTO events (number, id, is_wrong, context, content) VALUES (?,?,0,?,?)", row)
+                    file.execute("INSERT INTO things VALUES (?, 'epc', ?)", (f"thing of {name}", number))
+
+        own.adopt(tmp_path / "old.db")
+        own.adopt(tmp_path / "old.db")
+
+        found = own._file.execute("SELECT id, uri FROM things LEFT JOIN events USING (number) ORDER BY number")
+        assert found.fetchall() == [("shared", "thing of shared"), ("old", "thing of old")]
+
+
+def test_the_successors_node_signs_for_old_staff_under_their_old_payer(merger: Merger) -> None:
+    nora, east = Actor("nora"), merger.east.custodian
+    merger.chain.enrol(nora, "north")
+    merger.vote()
+
+    payers = [payer_for(east, keys, merger.chain.kept.state) for keys in ([nora.key], [nora.key, east.service_key])]
+
+    assert payers == ["north", "east"]
+
+
+async def test_a_successor_without_old_blocks_lists_the_records_and_adopts_their_links(merger: Merger) -> None:
+    about = About(patient=PIA.key, categories=("laboratory",))
+    part = (await merger.north.deposits.take(content_of(b"a part"), about)).record
+    await merger.north.wholes.add(PIA.key, {(merger.record, part)})
+    merger.back_up()
+    merger.chain.register(PAT, "east")
+    drop_old_blocks(merger.chain.kept)
+    assert list(merger.east.held.after(None)) == []
+
+    merger.vote()
+    merger.adopt()
+
+    assert await merger.take_in() == []
+    assert list(merger.east.held.after(None)) == sorted((merger.record, part))
+    assert load_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}
+
+
+async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_erasure(merger: Merger) -> None:
+    async def stored(resource: dict[str, object]) -> bytes:
+        about = About(patient=PIA.key, categories=("laboratory",))
+        return (await merger.north.deposits.take(content_of(json.dumps(resource).encode()), about)).record
+
+    result = await stored({"resourceType": "Observation", "status": "final", "code": {"text": "Potassium"}})
+    reference = {"reference": RECORD_URN + typed_id("r", result)}
+    report = await stored({"resourceType": "DiagnosticReport", "result": [reference]})
+    merger.back_up()
+    merger.vote()
+    merger.adopt()
+
+    assert await merger.take_in() == []
+    assert merger.chain.do("record.request_erasure", RequestErasure(merger.record), [PIA]).code == "ok"
+    async with erasing(merger.chain, merger.east):
+        await all_is_done()
+
+    assert sorted(merger.east.data_keys.records()) == sorted((result, report))
+    assert merger.east.known.find(merger.record) is not None
+    assert load_links(merger.east.data_keys, PIA.key).all == {(report, result)}
+
+
+async def test_the_successor_gets_small_records_and_registers_those_that_were_only_accepted(merger: Merger) -> None:
+    chain, about = merger.chain, About(patient=PIA.key, categories=("note",))
+    small = (await merger.north.deposits.take(content_of(b"registered"), about)).record
+    chain.is_holding = True
+    accepted = (await merger.north.deposits.take(content_of(b"only accepted"), about)).record
+    chain.held.clear()
+    chain.is_holding = False
+    merger.back_up()
+    merger.adopt()
+    chain.wait(3600)
+    merger.vote()
+
+    await merger.take_in()
+    await merger.east.deposits.registrations.step()
+
+    records = [small, await merger.east.deposits.current_id(accepted)]
+    contents = [b"".join(merger.east.held.content(each, RECORDS.get(chain.kept.state, each))) for each in records]
+    assert contents == [b"registered", b"only accepted"]
+
+
+async def test_an_older_backup_does_not_remove_a_record_that_has_got_another_id_since(merger: Merger) -> None:
+    chain, about = merger.chain, About(patient=PIA.key, categories=("note",), amends=merger.record)
+    old = await accept_without_quorum(chain, merger.north, b"correction", about)
+    merger.back_up()
+    merger.adopt()
+    first_block_after(chain, 2 * DAY_S)
+    await settle(merger.north)
+    new = await merger.north.deposits.current_id(old)
+    merger.back_up()
+    merger.adopt()
+    merger.vote()
+
+    await merger.take_in()
+
+    assert b"".join(merger.east.held.content(new, RECORDS.get(chain.kept.state, new))) == b"correction"

@@ -1,0 +1,314 @@
+"""What reads, consents, the patient's own look and studies make a hospital ask its EHR, and what readers are told."""
+
+import threading
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+import trio
+from msgspec.structs import replace
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import ChooseMember
+from node.hospital.ehr import gaps, refresh
+from node.hospital.ehr.gap_messages import Question
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.vault.errors import DataKeyDamagedError
+from node.ledger.views.rendering import show_time_ms
+from node.servers.api.app import create_app
+from node.servers.gateway.incomplete import COPY_EXTENSION
+from tests.node.hospital.ehr.test_pulls import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
+from tests.support.ehr_town import FOR_SOUTH, ehr_town, with_gateway
+from tests.support.fhir_gateways import DID, PIA
+from tests.support.mock_ehr import entry, outcome
+from tests.support.patience import PATIENCE_S
+from tests.support.served import services_of, until
+from tests.support.small_ledger import service
+
+OWN, HIV = Question(is_own=True), entry("Condition", "c1", "HIV disease")
+NO_DIAGNOSES = Provision(effect="deny", categories=("condition",))
+RESULTS = ["DiagnosticReport", "Observation"]
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with ehr_town(tmp_path) as made, with_gateway(made):
+        yield made
+
+
+@pytest.fixture
+def patient_readers(monkeypatch):
+    """Readers wait for the EHR however busy the machine is."""
+    for module in (gaps, refresh):
+        monkeypatch.setattr(module, "REREAD_S", PATIENCE_S)
+
+
+@asynccontextmanager
+async def working(town):
+    async with trio.open_nursery() as nursery:
+        for follower in (town.source.coverage.rereads, town.source.first, town.source.files):
+            nursery.start_soon(follower.run)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+def age(town, minutes=61):
+    """Make the copy older than ``fresh_seconds``, and return its time."""
+    readings = town.source.progress.files[PIA.key].readings
+    time_ms = town.north.context.wall_ms() - minutes * 60_000
+    readings |= {kind: replace(each, time_ms=time_ms) for kind, each in readings.items()}
+    town.ehr.requests.clear()
+    return show_time_ms(time_ms)
+
+
+async def as_of(town, kind):
+    bundle = await town.gateway.ask("ito", "GET", f"/{kind}?patient={DID['value']}")
+    ((url, (member, time)),) = [(each["url"], each["extension"]) for each in bundle["meta"]["extension"]]
+    assert (url, member["valueString"]) == (COPY_EXTENSION, "north")
+    return time["valueInstant"]
+
+
+async def lacks(node, question=Question(), did=PIA.key):  # noqa: B008
+    return [(each.cause, each.types) for each in (await node.gaps.find(did, question)).gaps]
+
+
+# --- Fresh when it matters --------------------------------------------------------------------------------------------
+
+
+@pytest.mark.usefixtures("patient_readers")
+async def test_a_read_gets_the_allergy_that_was_entered_after_the_copy_and_many_readers_cause_one_request(town):
+    await copy(town, entry(ALLERGY, "n1", "No known allergy"), HIV)
+    town.ehr.delete(f"{ALLERGY}/n1")
+    town.ehr.put(entry(ALLERGY, "a2", "Cefazolin"), entry(MEDICINE, "m1", "Warfarin"))
+    age(town)
+    assert (await town.texts("Condition"), searched(town)) == (["HIV disease"], [])
+    found = []
+
+    async def read(kind):
+        found.append(await town.texts(kind))
+
+    async with working(town), trio.open_nursery() as readers:
+        for kind in (ALLERGY, ALLERGY, ALLERGY, MEDICINE):
+            readers.start_soon(read, kind)
+
+    assert sorted(found) == [["Cefazolin"]] * 3 + [["Warfarin"]]
+    assert (searched(town).count(ALLERGY), searched(town).count(MEDICINE), "Condition" in searched(town)) == (
+        1,
+        1,
+        False,
+    )
+
+
+@pytest.mark.usefixtures("patient_readers")
+async def test_a_read_by_id_gets_the_corrected_prescription(town):
+    prescription = entry(MEDICINE, "m1", "Methotrexate")
+    await copy(town, prescription)
+    (first,), _ = await town.search(MEDICINE)
+    town.ehr.put(prescription | {"status": "stopped"})
+    age(town)
+
+    async with working(town):
+        assert (await town.gateway.ask("ito", "GET", f"/{MEDICINE}/{first['id']}"))["status"] == "stopped"
+
+
+async def test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_next_one_the_answer(town, monkeypatch):
+    await copy(town, PENICILLIN)
+    town.ehr.put(entry(ALLERGY, "a2", "Cefazolin"))
+    copied, released = age(town), threading.Event()
+    town.ehr.intercept = lambda _: released.wait(PATIENCE_S) and None
+    monkeypatch.setattr(refresh, "REREAD_S", 0.05)
+
+    async with working(town):
+        found, codes = await town.search(ALLERGY)
+        (gap,) = (await town.south.gaps.find(PIA.key, Question(fresh=(ALLERGY,)))).gaps
+        assert ([each["code"]["text"] for each in found], codes) == (["Penicillin"], ["source.outdated"])
+        assert (gap.as_of, copied in gap.words()) == (copied, True)
+
+        released.set()
+        await until(lambda: not town.source.coverage.rereads.pending)
+        assert (await town.texts(ALLERGY), searched(town).count(ALLERGY)) == (["Cefazolin", "Penicillin"], 1)
+
+
+@pytest.mark.usefixtures("patient_readers")
+async def test_if_the_ehr_fails_the_reader_gets_the_copy_and_further_readers_do_not_ask_at_once(town):
+    await copy(town, PENICILLIN)
+    age(town)
+    town.ehr.intercept = lambda path: outcome(500, "oops") if path.startswith(ALLERGY) else None
+
+    async with working(town):
+        found, codes = await town.search(ALLERGY)
+        requests = len(town.ehr.requests)
+        assert (len(found), codes) == (1, ["source.unreachable"])
+        assert ((await town.search(ALLERGY))[1], len(town.ehr.requests)) == (codes, requests)
+
+
+@pytest.mark.usefixtures("patient_readers")
+async def test_a_complete_bundle_says_when_the_ehr_was_last_asked_for_its_type(town):
+    await copy(town, PENICILLIN, HIV)
+    copied = age(town)
+
+    async with working(town):
+        assert await as_of(town, ALLERGY) > copied == await as_of(town, "Condition")
+        assert await as_of(town, "DocumentReference") == copied
+
+
+# --- What is not copied -----------------------------------------------------------------------------------------------
+
+
+async def test_a_type_that_the_hospital_does_not_search_is_a_gap(town):
+    town.start(searches=(ALLERGY, "Condition"))
+    await copy(town, PENICILLIN, entry(MEDICINE, "m1", "Warfarin"))
+
+    assert (await town.texts(ALLERGY), await town.search(MEDICINE)) == (["Penicillin"], ([], ["source.not_copied"]))
+
+
+async def test_own_parameters_are_a_gap_if_they_may_leave_something_out(town):
+    town.start(searches=(f"{ALLERGY}?_sort=-date", f"{MEDICINE}?intent=order"))
+    await copy(town, PENICILLIN, entry(MEDICINE, "m1", "Warfarin", intent="plan"))
+
+    assert (await town.texts(ALLERGY), await town.search(MEDICINE)) == (["Penicillin"], ([], ["source.not_copied"]))
+
+
+@pytest.mark.parametrize(
+    ("narrowed", "kinds"),
+    [
+        ({"categories": ("allergy",)}, [ALLERGY]),
+        ({"categories": ("laboratory", "immunization")}, [*RESULTS, "Immunization"]),
+        ({"actions": ("correct",)}, []),
+        ({"effect": "deny", "provisions": (Provision(effect="permit", categories=("condition",)),)}, ["Condition"]),
+        ({"categories": ("allergy", "condition"), "provisions": (NO_DIAGNOSES,)}, [ALLERGY]),
+    ],
+)
+async def test_a_consent_copies_only_the_types_that_it_can_open(town, narrowed, kinds):
+    town.ehr.put(PENICILLIN, HIV)
+    town.chain.grant(PIA, replace(FOR_SOUTH, **narrowed))
+    await town.settle()
+    await town.refresh()
+
+    assert [*dict.fromkeys(searched(town))] == kinds
+    # A letter may be filed under any category.
+    assert await lacks(town.south) == ([("not_copied", ["DocumentReference"])] if kinds else [])
+    assert await town.source.refreshes.keys_due() == []
+
+
+async def test_a_wider_consent_copies_the_rest_and_one_for_a_record_keeps_only_its_type_in_step(town):
+    town.ehr.put(PENICILLIN, HIV)
+    town.chain.grant(PIA, replace(FOR_SOUTH, categories=("allergy",)))
+    await town.settle()
+    wide = town.grant()
+    assert await town.search("Condition") == ([], ["source.copying"])
+    await town.settle()
+    (diagnosis,), _ = await town.search("Condition")
+
+    town.chain.grant(PIA, replace(FOR_SOUTH, records=(IdKind.RECORD.parse(diagnosis["id"]),)))
+    town.chain.revoke(PIA, wide)
+    town.ehr.requests.clear()
+    await town.refresh()
+
+    assert searched(town) == [ALLERGY, "Condition"]
+
+
+async def test_a_hospital_that_its_patient_has_left_says_that_it_no_longer_copies_her_file(town):
+    await copy(town, PENICILLIN)
+    assert town.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
+    await town.refresh()
+
+    found, codes = await town.search(ALLERGY)
+    assert (len(found), codes, await lacks(town.south, OWN)) == (1, ["source.not_copied"], [("not_copied", [])])
+    of_study = await town.source.coverage.copy_for_study([PIA.key], ["allergy"], 0)
+    assert [each.cause for each in of_study[PIA.key]] == ["not_copied"]
+
+
+async def test_a_hospital_that_its_patient_has_left_before_any_copy_says_so_too(town):
+    assert town.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
+
+    assert await lacks(town.south, OWN) == [("not_copied", [])]
+
+
+async def test_a_file_whose_number_is_lost_or_damaged_does_not_look_complete(town, monkeypatch):
+    def damaged(_):
+        raise DataKeyDamagedError("one bit")
+
+    monkeypatch.setattr(town.north.patient_numbers, "numbers_of", lambda _: [])
+    assert await lacks(town.north, OWN) == [("identity", [])]
+
+    monkeypatch.setattr(town.north.patient_numbers, "numbers_of", damaged)
+    assert await lacks(town.north, OWN) == [("unreachable", [])]
+
+
+# --- The patient's own look, and studies ------------------------------------------------------------------------------
+
+
+async def test_a_patients_own_look_copies_her_file_and_other_members_learn_nothing_of_it(town):
+    town.ehr.put(HIV)
+    assert await lacks(town.north) == []
+
+    ((cause, kinds),) = await lacks(town.north, OWN)
+    assert (cause, "Condition" in kinds, await town.south.gaps.find(PIA.key)) == ("copying", True, ([], []))
+    await town.settle()
+
+    assert (await lacks(town.north, OWN), [*(await town.source.progress.copies(PIA.key)).entries]) == (
+        [],
+        ["Condition/c1"],
+    )
+    assert await town.south.gaps.find(PIA.key) == ([], [])
+
+
+async def test_another_look_costs_the_ehr_nothing_and_an_export_compares_everything(town):
+    await lacks(town.north, OWN)
+    await town.settle()
+    age(town)
+
+    assert await lacks(town.north, OWN) == []
+    assert [cause for cause, _ in await lacks(town.north, Question(is_own=True, is_export=True))] == ["copying"]
+    await town.settle()
+    assert (len(searched(town)), await lacks(town.north, OWN)) == (12, [])
+
+
+async def test_neither_the_operator_nor_a_hospital_that_is_not_hers_can_claim_that_a_patient_looks(town):
+    town.ehr.put(HIV)
+    transport = httpx.ASGITransport(create_app(services_of(town.north, town.chain)))
+    async with httpx.AsyncClient(transport=transport, base_url="http://node") as operator:
+        listed = await operator.get("/v1/records", params={"patient": encode_did(PIA.key), "export": True})
+
+    assert (listed.json()["records"], await lacks(town.south, OWN)) == ([], [("not_copied", [])])
+    await town.settle()
+    assert searched(town) == []
+
+
+async def test_a_study_has_its_categories_copied_and_learns_whose_file_is_incomplete(town):
+    town.ehr.put(HIV, entry("Observation", "o1", "HbA1c"))
+    await town.link(MAX, "4712")
+
+    async with working(town):
+        found = await town.source.coverage.copy_for_study([PIA.key, MAX.key], ["laboratory"], PATIENCE_S)
+
+    assert [*(await town.source.progress.copies(PIA.key)).entries] == ["Observation/o1"]
+    assert {did: [each.cause for each in gaps] for did, gaps in found.items()} == {MAX.key: ["identity"]}
+    assert await town.south.gaps.find(PIA.key) == ([], [])
+
+
+async def test_a_study_that_cannot_wait_is_told_what_is_still_being_copied(town):
+    found = await town.source.coverage.copy_for_study([PIA.key], ["laboratory"], 0)
+
+    assert [(each.member, each.cause, each.types) for each in found[PIA.key]] == [("north", "copying", RESULTS)]
+
+
+# --- Release 0.6.0 ----------------------------------------------------------------------------------------------------
+
+
+async def test_with_a_member_that_has_only_the_first_service_new_causes_are_gaps_too(town, monkeypatch):
+    town.start(searches=(ALLERGY,))
+    await copy(town)
+    request = town.south.peers.request
+
+    async def only_first(member, service, payload, timeout_s):
+        if service == gaps.GAPS_SERVICE.name:
+            raise PeerUnreachableError("no such service")
+        return await request(member, service, payload, timeout_s)
+
+    monkeypatch.setattr(town.south.peers, "request", only_first)
+
+    assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (([], []), ([], ["source.refused"]))

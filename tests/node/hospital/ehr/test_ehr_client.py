@@ -1,0 +1,298 @@
+"""The client of an EHR logs in, follows pages, waits when told to, and doubts a partial answer."""
+
+import os
+import shutil
+import time
+from email.utils import formatdate
+
+import pytest
+
+from node.config import ConfigError, Home, SourceSettings, parse_config
+from node.hospital.ehr.ehr import Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
+from node.hospital.ehr.smart import create_keys, load_keys, public_keys
+from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
+
+SEARCH = "Condition?patient=p1"
+
+
+class Clock:
+    def __init__(self):
+        self.now_s, self.pauses = int(time.time()), []
+
+    def wall_ms(self):
+        return self.now_s * 1000
+
+    def sleep(self, seconds):
+        self.pauses.append(round(seconds))
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory):
+    made = Home(tmp_path_factory.mktemp("home"))
+    made.key_file.parent.mkdir()
+    create_keys(made.source_key_file)
+    return made
+
+
+@pytest.fixture
+def server(home):
+    with mock_ehr() as ehr:
+        ehr.keys = public_keys(load_keys(home.source_key_file))["keys"]
+        ehr.put(*(entry("Condition", f"c{each}", "Asthma") for each in range(7)))
+        yield ehr
+
+
+@pytest.fixture
+def clock():
+    return Clock()
+
+
+@pytest.fixture
+def client(home, server, clock):
+    return Ehr(home, SourceSettings(fhir=f"{server.base}/", client_id=CLIENT), clock.wall_ms, clock.sleep)
+
+
+def answer_once(server, *responses):
+    waiting = [*responses]
+    server.intercept = lambda _: waiting.pop(0) if waiting else None
+
+
+def bundle(*entries, **more):
+    return 200, {}, {"resourceType": "Bundle", "entry": [{"resource": each} for each in entries], **more}
+
+
+def noted(severity, code, **more):
+    return bundle({"resourceType": "OperationOutcome", "issue": [{"severity": severity, "code": code, **more}]})
+
+
+def by_epic(code):
+    return {"coding": [{"system": "urn:oid:1.2.840.114350.1.13.5325.1.7.2.657369", "code": code}]}
+
+
+def test_one_login_serves_all_pages_and_a_token_that_ends_between_two_pages_is_renewed(client, server):
+    assert (len(client.search(SEARCH).resources), len(server.requests), len(server.logins)) == (7, 3, 1)
+    assert "system/AllergyIntolerance.read" in server.logins[0]["scope"].split()
+
+    server.intercept = lambda path: server.tokens.clear() if "_offset" not in path else None
+    found = client.search(SEARCH)
+
+    assert (len(found.resources), found.doubt, len(server.logins)) == (7, "", 2)
+
+
+def test_a_token_is_renewed_before_it_expires(client, server, clock):
+    server.now_s = lambda: clock.now_s
+    logins = []
+    for later_s in (0, 260, 20):
+        clock.now_s += later_s
+        client.read("Condition/c1")
+        logins.append(len(server.logins))
+
+    assert (logins, len(server.requests)) == ([1, 1, 2], 3)
+
+
+def test_a_login_that_fails_names_its_cause(home, server, clock, tmp_path):
+    def failure(home, **settings):
+        with pytest.raises(EhrDownError) as raised:
+            Ehr(home, SourceSettings(fhir=server.base, **settings), clock.wall_ms, clock.sleep).search(SEARCH)
+        return str(raised.value)
+
+    assert "set source.client_id" in failure(home)
+    assert "invalid_client" in failure(home, client_id="another")
+    assert "caretrace source key" in failure(Home(tmp_path), client_id=CLIENT)
+    server.intercept = lambda _: outcome(401, "wrong audience")
+    assert "refuses a new access token: wrong audience" in failure(home, client_id=CLIENT)
+    assert (len(server.logins), os.stat(home.source_key_file).st_mode & 0o777) == (2, 0o600)
+
+
+@pytest.mark.parametrize(("status", "header"), [(429, "7"), (503, "7"), (429, "date")])
+def test_it_waits_as_long_as_the_ehr_asks(client, server, clock, status, header):
+    value = formatdate(clock.now_s + 7, usegmt=True) if header == "date" else header
+    answer_once(server, outcome(status, "slow down", **{"Retry-After": value}))
+
+    assert (client.read("Condition/c1") is not None, clock.pauses) == (True, [7])
+
+
+def test_it_waits_ever_longer_if_the_ehr_names_no_time_and_sends_nothing_during_a_long_pause(client, server, clock):
+    server.intercept = lambda _: outcome(429, "slow down")
+    with pytest.raises(EhrDownError, match="429"):
+        client.search(SEARCH)
+    assert clock.pauses == [1, 2, 4, 8, 16]
+
+    server.intercept, count = lambda _: outcome(429, "later", **{"Retry-After": "600"}), len(server.requests)
+    for _ in range(2):
+        with pytest.raises(EhrDownError, match="no request for 600 s"):
+            client.search(SEARCH)
+    assert (len(server.requests), "busy" in client.outage) == (count + 1, True)
+
+
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [
+        (bundle(total=2), "counts 2 results"),
+        (bundle(outcome(0, "too many")[2]), "incomplete: too many"),
+        (bundle({"resourceType": "Condition"}), "without a valid id"),
+        (bundle({"resourceType": "Condition", "id": "../Patient/2"}), "without a valid id"),
+        (bundle(link=[{"relation": "next", "url": f"{SEARCH}&_count=200"}]), "circle"),
+        (bundle(meta={"security": [{"code": "REDACTED"}]}), "redacted"),
+        (noted("warning", "suppressed", diagnostics="Not these"), "incomplete: Not these"),
+        (noted("information", "suppressed"), "incomplete: suppressed"),
+        (noted("warning", "business-rule", details="Break the glass first"), "Break the glass"),
+        (noted("warning", "processing", details=by_epic("4131")), "incomplete"),
+        (noted("warning", "processing", details=by_epic("4119")), ""),
+        (noted("warning", "not-supported", diagnostics="_count is ignored"), ""),
+        (noted("information", "processing", diagnostics="It took 3 ms"), ""),
+    ],
+)
+def test_a_search_says_why_it_may_lack_something(client, server, answer, words):
+    answer_once(server, answer)
+
+    doubt = client.search(SEARCH).doubt
+
+    assert (words in doubt, bool(doubt)) == (True, bool(words))
+
+
+@pytest.mark.parametrize(
+    ("answer", "words"),
+    [
+        ((200, {"Content-Type": "text/html"}, b"<html>Log in</html>"), "not a Bundle in JSON"),
+        ((200, {}, outcome(0, "maintenance")[2]), "OperationOutcome: maintenance"),
+        ((200, {"Content-Length": "999"}, b'{"resourceType": "Bundle"}'), "cut short"),
+    ],
+)
+def test_an_answer_that_is_no_whole_result_is_an_error_and_never_an_empty_result(client, server, answer, words):
+    answer_once(server, answer)
+
+    with pytest.raises(EhrError, match=words):
+        client.search(SEARCH)
+
+
+@pytest.mark.parametrize("second", [outcome(500, "oops"), outcome(400, "the session has ended"), (200, {}, b"<html>")])
+def test_a_page_that_fails_costs_no_earlier_page(client, server, second):
+    server.intercept = lambda path: second if "_offset" in path else None
+
+    found = client.search(SEARCH)
+
+    assert (len(found.resources), "the pages after page 1 are missing" in found.doubt) == (3, True)
+
+
+@pytest.mark.parametrize(
+    ("granted", "condition", "words"),
+    [
+        ("system/*.read", "", ""),
+        ("openid user/Condition.cruds", "", ""),
+        ("Condition.Read Condition.Search", "", ""),
+        ("https://ehr.example/.default", "", ""),
+        ("system/Patient.rs", "", "no scope to search Condition"),
+        ("system/Condition.r patient/Condition.rs system/Condition.write", "", "no scope"),
+        ("system/Condition.rs?category=urn:a|health-concern", "", "limited to system/Condition.rs?category"),
+        ("system/Condition.rs?category=urn:a|health-concern", "category=health-concern", ""),
+        ("system/Condition.rs?category=urn:a|health-concern", "category=problem-list-item", "limited"),
+        ("system/Condition.rs?category=health-concern system/Condition.s", "", ""),
+    ],
+)
+def test_a_search_is_doubted_if_the_token_grants_less(client, server, granted, condition, words):
+    server.mode.token = lambda _, token: (200, {}, token | {"scope": granted})
+
+    doubt = client.search_patient("Condition", "p1", condition).doubt
+
+    assert (words in doubt, bool(doubt)) == (True, bool(words))
+
+
+def test_a_401_for_one_type_is_no_outage_and_costs_one_more_login(client, server):
+    client.search(by_identifier("Patient", f"{SYSTEM}|4711"))
+    server.intercept = lambda path: outcome(401, "not this type") if path.startswith("Goal") else None
+    for _ in range(3):
+        with pytest.raises(EhrRefusedError, match="401: not this type"):
+            client.search("Goal?patient=p1")
+    assert (client.outage, len(server.logins)) == ("", 2)
+
+    server.intercept = lambda _: outcome(401, "the client is blocked")
+    with pytest.raises(EhrDownError, match="blocked"):
+        client.search("Goal?patient=p1")
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+@pytest.mark.parametrize("algorithm", ["RS384", "ES384"])
+def test_it_logs_in_with_the_one_algorithm_that_the_ehr_accepts(home, server, clock, algorithm, is_announced):
+    server.algorithms = [algorithm]
+    settings = SourceSettings(
+        fhir=server.base, client_id=CLIENT, token_url=f"{server.origin}/token" * (not is_announced)
+    )
+
+    assert Ehr(home, settings, clock.wall_ms, clock.sleep).read("Condition/c1")
+
+
+def test_a_home_of_an_earlier_release_logs_in_with_its_one_key_and_learns_how_to_get_the_other(home, server, tmp_path):
+    earlier = Home(tmp_path)
+    earlier.key_file.parent.mkdir()
+    shutil.copy(home.source_key_file, earlier.source_key_file)
+
+    def read():
+        return Ehr(earlier, SourceSettings(fhir=server.base, client_id=CLIENT), Clock().wall_ms, print).read("Goal/1")
+
+    assert read() is None
+    server.algorithms = ["ES384"]
+    with pytest.raises(EhrDownError, match="requires ES384, so run caretrace source key"):
+        read()
+    assert [each.name for each in create_keys(earlier.source_key_file)] == ["source-es384.pem"]
+    assert public_keys(load_keys(earlier.source_key_file))["keys"][0] == server.keys[0]
+
+
+def test_the_token_follows_neither_a_link_nor_a_redirect_to_another_server(client, server):
+    with mock_ehr() as other:
+        address = f"{other.base}/{SEARCH}"
+        answer_once(server, bundle(link=[{"relation": "next", "url": address}]), (302, {"Location": address}, b""))
+        assert "another address" in client.search(SEARCH).doubt
+        with pytest.raises(EhrRefusedError, match="redirects are not followed"):
+            client.search(SEARCH)
+
+        assert other.requests == []
+
+
+def test_a_server_that_finds_nothing_by_a_bare_id_is_asked_with_the_type(client, server):
+    server.intercept = lambda path: outcome(400, "no such id") if "=Patient/" in path else None
+    assert client.search_patient("Device", "p1", "") == ({}, "")
+
+    server.intercept = lambda path: bundle(entry("Device", "g1", "Walk")) if "=Patient/p1" in path else None
+    assert [*client.search_patient("Device", "p1", "").resources] == ["Device/g1"]
+
+
+def test_only_the_ehr_s_own_404_or_410_means_that_a_resource_is_gone(client, server):
+    server.delete("Condition/c1")
+    assert (client.read("Condition/c1"), client.read("Condition/c9")) == (None, None)
+
+    answer_once(server, (404, {"Content-Type": "text/html"}, b"<html>nginx</html>"))
+    with pytest.raises(EhrRefusedError):
+        client.read("Condition/c2")
+
+
+def test_a_binary_may_come_as_the_file_itself_and_a_number_may_have_any_character(client, server):
+    server.put(patient("p1", "47,11&x=|$"))
+    assert [*client.search(by_identifier("Patient", f"{SYSTEM}|47,11&x=|$")).resources] == ["Patient/p1"]
+
+    answer_once(server, (200, {"Content-Type": "application/pdf"}, b"%PDF-"))
+    assert b'"contentType":"application/pdf","data":"JVBERi0="' in client.read("Binary/b1")
+
+
+@pytest.mark.parametrize(
+    ("settings", "field"),
+    [
+        ('fhir = "http://ehr.example/fhir"', "source.fhir"),
+        ('fhir = "https://user:secret@ehr.example/fhir"', "source.fhir"),
+        ('mllp = "2575"', "source.mllp"),
+        ('mllp = "10.0.0.5:2575"', "source.mllp_senders"),
+        ('mllp_senders = ["engine.example"]', "source.mllp_senders"),
+        ('searches = ["Patient"]', "source.searches"),
+        ('fhir = "https://ehr.example/fhir"', "patient_number_system"),
+    ],
+)
+def test_settings_that_are_unsafe_or_cannot_work_are_refused(settings, field):
+    system = "" if field == "patient_number_system" else SYSTEM
+    text = (
+        f'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\npatient_number_system = "{system}"\n[source]\n{settings}'
+    )
+
+    with pytest.raises(ConfigError) as raised:
+        parse_config(text.encode(), {})
+
+    assert raised.value.field == field

@@ -1,0 +1,375 @@
+"""Patients are told by e-mail: a real ledger, the node's routes, and an SMTP server on this machine."""
+
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.access import RequestAccess, RequestReads, ServeAccess, ServeReads
+from caretrace.protocol.consent import AskForConsent, EndExclusion, Exclude, Provision
+from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, SetRecovery, StartRecovery
+from caretrace.protocol.transaction import derived_id
+from node.config import MailSettings
+from node.hospital.mail import mailer
+from node.hospital.mail.mailer import MailStore
+from node.hospital.mail.messages import MailError
+from node.hospital.records.uploads import About
+from node.metrics import Metrics
+from tests.node.ledger.contracts.test_consent_requests import WORDS
+from tests.support.glass import Glass
+from tests.support.hospitals import content_of
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.served import operating, services_of, until
+from tests.support.signing_clients import By, letting_people_in
+from tests.support.small_ledger import Actor, service
+from tests.support.smtp_server import SmtpServer
+from tests.support.story import DAY_S, Story
+from tests.support.tls_front import make_certificate
+
+PIA, BEN, DORA, EMIL = Actor("pia"), Actor("ben"), Actor("dora"), Actor("emil")
+HERS, THIEFS = "pia@example.org", "thief@example.org"
+
+
+class Town(LiveChain):
+    """Pia, dora and emil are patients of north, which sends mail. North has a record of pia; south employs ben."""
+
+    pia, ben = PIA, BEN
+    add_record, replace_key, emergency_call, emergency = (
+        *(Story.add_record, Story.replace_key),
+        *(Glass.emergency_call, Glass.emergency),
+    )
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__(folder, version=2)
+        self.time_ms = int(time.time() * 1000) - 60_000
+        for each in (PIA, DORA, EMIL):
+            self.register(each)
+        self.enrol(BEN)
+        self.record = self.add_record("laboratory")
+        self.smtp = SmtpServer(make_certificate(folder, "localhost"))
+        self.node = MemberNode("north", folder, self)
+        self.metrics = Metrics()
+        self.restart()
+
+    def restart(self) -> None:
+        settings = MailSettings(server=f"localhost:{self.smtp.port}", sender="ct@north.example", ca="front.pem")
+        self.mailer = self.node.mailer = self.node.new_mailer(settings, self.metrics)
+        self.mailer.pages, self.mail = "https://north.example", self.mailer.subscriptions
+
+    async def sent(self) -> list[tuple[str, str]]:
+        assert await self.mailer.send(), self.mailer.problem
+        return self.smtp.take()
+
+    async def code(self) -> str:
+        return re.search(r"\d{4} \d{4}", (await self.sent())[-1][1])[0]
+
+    async def subscribe(self, who: Actor = PIA, address: str = HERS, language: str = "en", names: bool = False) -> None:
+        await self.mail.choose(who.key, address, language, names=names)
+        await self.mail.confirm(who.key, await self.code())
+
+    def ok(self, method: str, arguments, *signers: Actor):
+        outcome = self.do(method, arguments, signers, "south" if signers == (BEN,) else "north")
+        assert outcome.code == "ok", outcome
+        return outcome
+
+    def break_glass(self) -> bytes:
+        outcome = self.emergency(words=WORDS)
+        assert outcome.code == "ok", outcome
+        return derived_id(outcome.id)
+
+    def ask(self) -> None:
+        self.ok("access.ask", AskForConsent(PIA.key, "TREAT", (), self.time_s + DAY_S, WORDS), BEN)
+
+    def read(self, who: Actor = BEN, purpose: str = "TREAT") -> None:
+        access = derived_id(self.ok("access.request", RequestAccess(self.record, purpose), who).id)
+        self.ok("access.served", ServeAccess(access), service("north"))
+
+    def read_jointly(self, purpose: str = "TREAT", case: bytes | None = None) -> None:
+        (decided,) = self.ok("access.request/2", RequestReads((self.record,), purpose, case), BEN).events
+        self.ok("access.served/2", ServeReads(decided.accesses), service("north"))
+
+
+@pytest.fixture
+def town(tmp_path: Path) -> Iterator[Town]:
+    town = Town(tmp_path)
+    yield town
+    town.smtp.stop()
+    town.close()
+
+
+def lines(text: str) -> list[str]:
+    return re.findall(r"UTC\r?\n(.*?)\r?\n", text)
+
+
+async def refusal(act) -> str:
+    with pytest.raises(MailError) as refused:
+        await act
+    return refused.value.code
+
+
+async def test_an_address_gets_only_its_code_until_that_is_typed(town: Town) -> None:
+    town.break_glass()
+    assert (await town.sent(), (town.node.folder / "mail.db").exists()) == ([], False)
+    await town.mail.choose(PIA.key, HERS, "en", names=False)
+    code = await town.code()
+    town.ask()
+    assert await town.sent() == []
+
+    for _ in range(2):
+        await town.mail.confirm(PIA.key, code)
+    town.restart()
+    assert await town.sent() == []
+    town.replace_key(PIA)
+
+    ((to, text),) = await town.sent()
+    assert (to, len(lines(text)), re.findall(r"http\S+", text)) == (HERS, 1, ["https://north.example/#seen"])
+    assert b"example.org" not in (town.node.folder / "mail.db").read_bytes()
+
+
+async def test_codes_cannot_be_guessed_kept_or_used_to_flood_a_stranger(town: Town) -> None:
+    await town.mail.choose(PIA.key, HERS, "en", names=False)
+    code = await town.code()
+    assert [await refusal(town.mail.confirm(PIA.key, "1")) for _ in range(5)] == ["mail.wrong_code"] * 5
+    assert await refusal(town.mail.confirm(PIA.key, code)) == "mail.no_code"
+    for _ in range(mailer.CHANGES_PER_DAY - 1):
+        await town.mail.turn_off(PIA.key)
+        await town.mail.choose(PIA.key, THIEFS, "en", names=False)
+    assert await refusal(town.mail.choose(PIA.key, THIEFS, "en", names=False)) == "mail.too_often"
+    assert len(await town.sent()) == 1
+
+    town.replace_key(PIA)
+    await town.mail.choose(PIA.key, HERS, "en", names=False)
+    code = await town.code()
+    town.wait(DAY_S)
+    assert await refusal(town.mail.confirm(PIA.key, code)) == "mail.no_code"
+
+
+@pytest.mark.parametrize(("language", "names", "who"), [("en", False, "Somebody"), ("de", True, "Dr. Bö")])
+async def test_each_kind_of_event_is_told_without_its_content(town: Town, language: str, names: bool, who: str) -> None:
+    town.node.peers.nodes["south"] = south = MemberNode("south", town.node.folder / "south", town)
+    await south.staff.change(None, None, {BEN.key: "Dr. Bö"})
+    await town.node.staff._ask("south")
+    await town.subscribe(language=language, names=names)
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    town.register(sam := Actor("sam"), "south")
+    town.ok("identity.set_recovery", SetRecovery((DORA.key, sam.key)), PIA)
+    town.read_jointly("ETREAT", town.break_glass())
+    told = [await town.sent()]
+    for act in (town.ask, town.read_jointly):
+        act()
+        told.append(await town.sent())
+    town.ok("identity.start_recovery", StartRecovery(PIA.key, Actor("new").key), DORA)
+    ((_, recovery),) = await town.sent()
+
+    assert [[line.startswith(who) for line in lines(text)] for ((_, text),) in told] == [[True]] * 3
+    assert ("Zugang zu ersetzen" if language == "de" else "replace your sign-in") in recovery
+    assert not re.search(r"(?i)laborator|south|TREAT|did:", str(told))
+
+
+async def test_a_reader_is_told_once_in_30_days_and_the_patient_never(town: Town) -> None:
+    await town.subscribe()
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    town.read(PIA, "PATRQT")
+    counts = [len(await town.sent())]
+    for days in (0, 0, 29, 1):
+        town.wait(days * DAY_S)
+        town.enrol(BEN)
+        town.read()
+        town.restart()
+        counts.append(len(await town.sent()))
+
+    assert counts == [0, 1, 0, 0, 1]
+
+
+async def test_a_thief_cannot_redirect_or_stop_the_messages_unnoticed(town: Town) -> None:
+    await town.subscribe()
+    await town.mail.choose(PIA.key, THIEFS, "en", names=True)
+    code = await town.code()
+    town.break_glass()
+    await town.mail.confirm(PIA.key, code)
+    ((to, text),) = await town.sent()
+    assert (to, "another address" in text, "emergency" in text) == (HERS, True, True)
+
+    await town.subscribe()
+    await town.sent()
+    await town.mail.choose(PIA.key, HERS.upper(), "en", names=True)
+    town.replace_key(PIA)
+    await town.mail.turn_off(PIA.key)
+    ((to, text),) = await town.sent()
+    assert (to, len(lines(text)), "turned off" in lines(text)[0]) == (HERS, 3, True)
+
+
+async def test_delegates_and_guardians_are_told_what_they_may_see_while_they_may(town: Town) -> None:
+    await town.subscribe(DORA, "dora@example.org")
+    await town.subscribe(EMIL, "emil@example.org", names=True)
+    town.ok("identity.delegate", Delegate(DORA.key, ("consent",), town.time_s + DAY_S), PIA)
+    assert await town.sent() == []
+    guardian = AppointGuardian(PIA.key, EMIL.key, ("read",), town.time_s + DAY_S)
+    town.ok("identity.appoint_guardian", guardian, service("south"), service("north"))
+    town.ask()
+    town.break_glass()
+    told = {to: lines(text) for to, text in await town.sent()}
+    end = encode_did(PIA.key)[-6:]
+    assert told == {
+        "dora@example.org": ["About a person for whom you act: Somebody asks for permission to read their records."],
+        "emil@example.org": [
+            f"About a person for whom you act (…{end}): Somebody has opened their records in an emergency."
+        ],
+    }
+
+    town.replace_key(PIA)
+    await town.mail.collect()
+    assert MailStore(town.node.folder / "mail.db", town.node.custodian, town.node.store).backlog()[0] == 1
+    town.ok("identity.end_delegation", EndDelegation(PIA.key, EMIL.key), EMIL)
+    assert await town.sent() == []
+
+
+async def test_a_delegate_is_not_told_of_hidden_reads_and_the_patient_that_he_has_ended_an_exclusion(
+    town: Town,
+) -> None:
+    def exclude(**whom: tuple) -> EndExclusion:
+        call = Exclude(Provision(effect="deny", categories=("laboratory",), **whom), False)
+        return EndExclusion(derived_id(town.do("consent.exclude", call, [PIA]).id))
+
+    town.ok("identity.delegate", Delegate(DORA.key, ("read", "consent"), town.time_s + DAY_S), PIA)
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    await town.subscribe()
+    await town.subscribe(DORA, "dora@example.org")
+    of_dora, of_east = exclude(practitioners=(DORA.key,)), exclude(members=("east",))
+
+    town.read()
+    assert [to for to, _ in await town.sent()] == [HERS]
+    town.ok("consent.end_exclusion", of_east, DORA)
+    ((to, text),) = await town.sent()
+    assert (to, "has acted for you and ended an exclusion" in text) == (HERS, True)
+    town.ok("consent.end_exclusion", of_dora, PIA)
+    assert await town.sent() == []
+
+
+async def test_a_guardian_is_not_told_of_the_read_of_a_record_that_is_closed_to_him(town: Town) -> None:
+    guardian = AppointGuardian(PIA.key, EMIL.key, ("read",), town.time_s + DAY_S)
+    town.ok("identity.appoint_guardian", guardian, service("south"), service("north"))
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    about = About(patient=PIA.key, categories=("note",), sensitivities=("NOPAT",))
+    ordinary, town.record = town.record, (await town.node.deposits.take(content_of(b"a note"), about)).record
+    await town.subscribe(EMIL, "emil@example.org")
+
+    town.read()
+    assert await town.sent() == []
+    town.record = ordinary
+    town.read()
+    assert [to for to, _ in await town.sent()] == ["emil@example.org"]
+
+
+async def test_after_a_day_without_the_server_and_restarts_each_message_comes_once(town: Town) -> None:
+    await town.subscribe()
+    town.smtp.stop()
+    for act in (town.break_glass, town.ask):
+        act()
+        assert not await town.mailer.send()
+        town.wait(DAY_S // 2)
+        town.restart()
+    assert not await town.mailer.send()
+    assert (town.mailer.waiting, town.mailer.delay_s >= DAY_S, "refused" in town.mailer.warning()) == (1, True, True)
+
+    town.smtp.start()
+    ((_, text),) = await town.sent()
+    town.restart()
+
+    assert (len(lines(text)), await town.sent(), town.mailer.warning()) == (2, [], "")
+    assert town.metrics.registry.get_sample_value("caretrace_mail_sent_total") == 2  # With the code.
+
+
+async def test_a_refused_address_holds_up_no_other(town: Town, caplog: pytest.LogCaptureFixture) -> None:
+    for who in (PIA, DORA, EMIL):
+        await town.subscribe(who, f"{who.name}@example.org")
+    town.smtp.answers = {HERS: f"550 5.1.1 {HERS} is unknown", "dora@example.org": "554 5.7.1 relaying denied"}
+    for who in (PIA, DORA, EMIL):
+        town.ok("identity.delegate", Delegate(BEN.key, ("read",), town.time_s + DAY_S), who)
+    assert [to for to, _ in await town.sent()] == ["emil@example.org"]
+    assert (await town.mail.show(PIA.key)).confirmed.is_refused
+
+    town.smtp.answers = {}
+    town.wait(3600)
+    assert [to for to, _ in await town.sent()] == ["dora@example.org"]
+    assert ("5.1.1" in caplog.text, "example.org" in caplog.text) == (True, False)
+
+
+async def test_a_mistyped_domain_raises_no_alarm(town: Town) -> None:
+    town.smtp.answers = {"pia@exmaple.example": "450 4.1.2 domain not found"}
+    await town.mail.choose(PIA.key, "pia@exmaple.example", "en", names=False)
+    await town.sent()
+    town.wait(3600)
+
+    assert (await town.sent(), town.mailer.waiting, town.mailer.warning()) == ([], 1, "")
+
+
+async def test_a_restored_node_sends_one_message_and_nothing_older_than_a_week(town: Town, tmp_path: Path) -> None:
+    await town.subscribe()
+    shutil.copy(tmp_path / "mail.db", tmp_path / "backup")
+    town.break_glass()
+    town.wait(8 * DAY_S)
+    for _ in range(25):
+        town.ok("identity.delegate", Delegate(DORA.key, ("read",), town.time_s + DAY_S), PIA)
+    shutil.copy(tmp_path / "backup", tmp_path / "mail.db")
+    town.restart()
+
+    ((_, text),) = await town.sent()
+
+    assert (len(lines(text)), "Further events: 5." in text, "emergency" in text) == (20, True, False)
+
+
+async def test_blocks_that_a_node_has_skipped_are_told_when_they_arrive(town: Town) -> None:
+    await town.subscribe()
+    town.break_glass()
+    town.ask()
+    town.kept.history_from = town.kept.head.height
+    ((_, first),) = await town.sent()
+    town.kept.history_from = 0
+    town.restart()
+    ((_, second),) = await town.sent()
+    town.restart()
+
+    assert [len(lines(first)), len(lines(second)), "emergency" in second, await town.sent()] == [1, 1, True, []]
+
+
+async def test_a_silent_server_delays_neither_requests_nor_the_end_of_the_node(town: Town) -> None:
+    await town.subscribe()
+    town.smtp.is_called.clear()
+    town.smtp.may_answer.clear()
+    town.break_glass()
+    async with trio.open_nursery() as nursery:
+        for follower in town.mailer.followers:
+            nursery.start_soon(follower.run)
+        await until(town.smtp.is_called.is_set)
+        assert (await town.mail.turn_off(PIA.key)).confirmed is None
+        nursery.cancel_scope.cancel()
+
+    assert town.smtp.received == []
+
+
+async def test_only_the_person_sees_and_changes_their_address_until_it_is_forgotten(town: Town, tmp_path: Path) -> None:
+    town.ok("identity.delegate", Delegate(DORA.key, ("read", "consent"), town.time_s + DAY_S), PIA)
+    town.register(sam := Actor("sam"), "south")
+    services, path = services_of(town.node, town), f"/v1/people/{encode_did(PIA.key)}/mail"
+    async with letting_people_in(services, tmp_path / "p") as people, operating(services, tmp_path / "o") as operator:
+        choice = {"address": " Pia@Müller.example"}
+        others = [await people.get(path, auth=By(DORA))]
+        others += [await people.post(path + each, json=choice, auth=By(DORA)) for each in ("", "/confirm", "/off")]
+        others += [await people.post(f"/v1/people/{encode_did(sam.key)}/mail", json=choice, auth=By(sam))]
+        assert [each.json()["code"] for each in others] == ["http.not_yours"] * 4 + ["mail.other_hospital"]
+        await people.post(path, json=choice, auth=By(PIA))
+        await people.post(f"{path}/confirm", json={"code": await town.code()}, auth=By(PIA))
+        shown = (await people.get(path, auth=By(town.replace_key(PIA)))).json()["confirmed"]
+        assert (shown["address"], shown["by_earlier_key"]) == ("Pia@müller.example", True)
+        await town.mail.collect()
+
+        forgotten = await operator.post("/v1/patient-names/forget", json={"patient": encode_did(PIA.key)})
+
+        assert (forgotten.json()["mail"], (await operator.get(path)).json()["confirmed"]) == (True, None)
+    assert (await town.sent(), PIA.key in (tmp_path / "mail.db").read_bytes()) == ([], False)

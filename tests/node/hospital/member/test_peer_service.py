@@ -1,0 +1,48 @@
+import pytest
+
+from caretrace.protocol.codec import DecodeError, Form, encode
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.peer_service import RAW, PeerService, handlers_of, or_empty
+
+DOUBLE = PeerService("double", Form(int, 9), Form(int | str, 64), 1.0, if_malformed=lambda error: error.code)
+LENGTH = PeerService("length", RAW, or_empty(Form(int, 9)), 1.0)
+
+
+class South:
+    """A member's node, and the line to it."""
+
+    garbles = False
+
+    @DOUBLE.handler
+    async def on_double(self, peer, number):
+        return 2 * number if peer == "north" else 0
+
+    @LENGTH.handler
+    async def on_length(self, _peer, data):
+        return len(data) or None
+
+    async def request(self, member, service, payload, _timeout_s):
+        if member != "south":
+            raise PeerUnreachableError("connection refused")
+        return await handlers_of(self)[service]("north", payload) + b"!" * self.garbles
+
+
+async def test_both_sides_see_decoded_messages():
+    assert await DOUBLE.ask(South(), "south", 21) == 42
+    assert [await LENGTH.request(South(), "south", data) for data in (b"abc", b"")] == [3, None]
+    assert [await South().on_length("north", data) for data in (b"abc", b"")] == [encode(3), b""]
+
+
+async def test_a_malformed_request_gets_the_declared_answer_and_is_logged(caplog):
+    assert await South().on_double("west", b"\xc1") == encode("bytes.malformed")
+    assert "west sent a malformed request to double" in caplog.text
+
+
+@pytest.mark.parametrize(("member", "error"), [("west", PeerUnreachableError), ("south", DecodeError)])
+async def test_silence_and_a_malformed_answer_are_none_for_ask_and_an_error_for_request(member, error):
+    south = South()
+    south.garbles = True
+
+    assert await DOUBLE.ask(south, member, 21) is None
+    with pytest.raises(error):
+        await DOUBLE.request(south, member, 21)

@@ -1,0 +1,38 @@
+"""The token socket turns each failure into the answer that the node's other routes give."""
+
+import pytest
+
+from node.hospital.member.custodian import WithheldError
+from node.hospital.records.access import CustodianUnreachableError
+from node.hospital.sso.access import not_served
+from node.hospital.sso.schemas import Failure
+from node.servers.api.access import reading_problem
+from node.servers.token_socket.routes import STATUSES, problem_of
+
+CODES = (
+    "access.not_found",
+    "custodian.no_trace",
+    "record.damaged",
+    "record.erased",
+    "record.not_held",
+    "vault.unreachable",
+    "of.a_newer_release",
+)
+
+
+def test_every_failure_has_a_status_of_its_own() -> None:
+    assert len({STATUSES[failure] for failure in Failure}) == len(Failure)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [*(WithheldError(code, "why") for code in CODES), CustodianUnreachableError("south", 0, "why")],
+    ids=lambda error: error.code,
+)
+def test_a_custodians_refusal_is_answered_alike_with_a_login_and_with_a_key(
+    error: WithheldError | CustodianUnreachableError,
+) -> None:
+    with_login, with_key = problem_of(not_served(error)).response(), reading_problem(error).response()
+
+    assert (with_login.status_code, with_login.body) == (with_key.status_code, with_key.body)
+    assert with_login.headers == with_key.headers

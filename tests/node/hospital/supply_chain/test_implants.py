@@ -1,0 +1,336 @@
+"""Implants: south and west are hospitals that put devices in, north makes them, east oversees."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.codec import encode
+from caretrace.protocol.product import lot_id
+from node.hospital.supply_chain import implants
+from node.hospital.supply_chain.implants import IMPLANTS_SERVICE, NOTES_SERVICE, OPENINGS
+from node.hospital.supply_chain.stock import Pack, TradeError
+from tests.support.json_views import as_json, audit
+from tests.support.provisions import provision
+from tests.support.served import until
+from tests.support.small_ledger import Actor
+from tests.support.supply import GTIN, LOT
+from tests.support.traders import Traders, packs
+
+SERIALS = [f"{number:04}" for number in range(40)]
+PIA, QUINN = Actor("pia"), Actor("quinn")
+
+
+class Hospitals(Traders):
+    def let(self, patient: Actor, member: str, **criteria: Any) -> bytes:
+        """The patient lets a hospital know which devices they have."""
+        asked = {"members": (member,), "actions": ("share",), "purposes": ("PATSFTY",)}
+        return self.chain.grant(patient, provision(**asked | criteria))
+
+    async def supplied(self) -> None:
+        await self.commission(SERIALS)
+        await self.deliver("north", "south", packs(SERIALS[:10]), [])
+        await self.deliver("north", "west", packs(SERIALS[10:20]), [])
+
+    def recalled(self) -> dict[str, list[str | None]]:
+        """Whose implants are recalled, by the members that are told so."""
+        found = {name: as_json(house.implants.listed(recalled=True)) for name, house in self.houses.items()}
+        return {name: [line["patient"] for line in lines] for name, lines in found.items() if lines}
+
+
+@pytest.fixture
+def hospitals(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Hospitals]:
+    hospitals = Hospitals(tmp_path, version=getattr(request, "param", 0))
+    hospitals.chain.register(PIA)
+    hospitals.chain.register(QUINN)
+    yield hospitals
+    hospitals.close()
+
+
+def device(number: int) -> Pack:
+    return Pack(GTIN, SERIALS[number], LOT)
+
+
+def refusal(error: pytest.ExceptionInfo[TradeError]) -> str:
+    return error.value.code
+
+
+def saying(answer: bytes) -> Any:
+    async def say(_peer: str, _payload: bytes) -> bytes:
+        return answer
+
+    return say
+
+
+def test_a_recall_is_told_to_the_hospitals_whose_patients_have_the_device_and_to_no_other(
+    hospitals: Hospitals, caplog: pytest.LogCaptureFixture
+) -> None:
+    north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
+    hospitals.let(PIA, "south")
+    hospitals.let(QUINN, "west")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        await hospitals.settled(west.implants.implant(device(10), QUINN.key))
+        await hospitals.settled(west.implants.implant(device(11), QUINN.key))
+        assert hospitals.recalled() == {}
+        await north.counter.recall(GTIN, LOT, [device(0), device(11), device(30)], 1)
+
+    hospitals.run(story)
+
+    assert hospitals.recalled() == {"south": [encode_did(PIA.key)], "west": [encode_did(QUINN.key)]}
+    assert [line["serial"] for line in as_json(west.implants.listed(recalled=True))] == [SERIALS[11]]
+    assert [house.implants.count_recalled() for house in (north, south, west)] == [0, 1, 1]
+    assert as_json(west.implants.listed(PIA.key)) == []
+    assert encode_did(PIA.key) not in caplog.text
+
+
+@pytest.mark.parametrize("member", ["south", "east"], ids=["implanted", "followed"])
+def test_a_hospital_that_missed_a_recall_logs_its_recalled_implants(
+    hospitals: Hospitals, caplog: pytest.LogCaptureFixture, member: str
+) -> None:
+    hospitals.let(PIA, "south")
+    hospitals.let(PIA, "east")
+
+    async def implant() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(hospitals.houses["south"].implants.implant(device(0), PIA.key))
+        await hospitals.houses["east"].implants.follow(PIA.key, "south")
+        await until(lambda: hospitals.houses[member].book.answered_ms is not None)
+
+    hospitals.run(implant)
+    hospitals.leave("south")
+    hospitals.leave("east")
+    hospitals.run(lambda: hospitals.houses["north"].counter.recall(GTIN, LOT, [], 1))
+    hospitals.come_back(member)
+
+    hospitals.run(lambda: until(lambda: "1 recalled implants of lot" in caplog.text))
+
+
+def test_no_device_is_linked_to_a_patient_who_has_not_let_the_hospital(hospitals: Hospitals) -> None:
+    south = hospitals.houses["south"]
+    others: tuple[dict[str, Any], ...] = (
+        {"purposes": ("TREAT",)},
+        {"actions": ("read",)},
+        {"members": ("west",)},
+        {"categories": ("note",)},
+    )
+
+    async def story() -> None:
+        await hospitals.supplied()
+        for said in (None, *others):
+            if said is not None:
+                hospitals.let(PIA, "south", **said)
+            with pytest.raises(TradeError) as refused:
+                await south.implants.implant(device(0), PIA.key)
+            assert refusal(refused) == "product.no_consent"
+        assert south.stock.find(south.stock.unit(device(0))) is not None
+
+    hospitals.run(story)
+
+
+def test_a_device_that_one_does_not_hold_or_that_is_in_somebody_or_recalled_or_expired_is_not_implanted(
+    hospitals: Hospitals,
+) -> None:
+    north, south = hospitals.houses["north"], hospitals.houses["south"]
+    for patient in (PIA, QUINN):
+        hospitals.let(patient, "south")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        with pytest.raises(TradeError) as refused:
+            await south.implants.implant(device(10), PIA.key)
+        assert refusal(refused) == "product.not_holder"
+        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        with pytest.raises(TradeError) as refused:
+            await south.implants.implant(device(0), QUINN.key)
+        assert refusal(refused) == "product.already_dispensed"
+        await north.counter.recall(GTIN, LOT, [device(1)], 1)
+        assert hospitals.outcome(await south.implants.implant(device(1), PIA.key)).code == "product.recalled"
+        hospitals.chain.time_ms = hospitals.expiry_s * 1000 + 1000
+        assert hospitals.outcome(await south.implants.implant(device(2), PIA.key)).code == "product.expired"
+
+    hospitals.run(story)
+
+    # What the ledger refused is in nobody.
+    assert [line["serial"] for line in as_json(south.implants.listed())] == [SERIALS[0]]
+
+
+def test_a_device_that_is_taken_out_concerns_its_patient_no_more(hospitals: Hospitals) -> None:
+    north, south = hospitals.houses["north"], hospitals.houses["south"]
+    hospitals.let(PIA, "south")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        await hospitals.settled(south.counter.take_back(device(0)))
+        await north.counter.recall(GTIN, LOT, [], 1)
+
+    hospitals.run(story)
+
+    assert hospitals.recalled() == {}
+
+
+def test_a_device_whose_serial_number_is_unknown_is_possibly_among_the_recalled_ones(hospitals: Hospitals) -> None:
+    north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
+    hospitals.let(PIA, "west")
+    hospitals.let(PIA, "south")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        for _ in range(2):
+            west.implants.note_by_lot(GTIN, LOT, None, PIA.key)
+        assert await south.implants.follow(PIA.key, "west")
+        assert hospitals.recalled() == {}
+        await north.counter.recall(GTIN, LOT, [device(13)], 1)
+
+    hospitals.run(story)
+
+    for house in (west, south):
+        assert [(line["serial"], line["possibly"]) for line in as_json(house.implants.listed(recalled=True))] == [
+            (None, True)
+        ] * 2
+    here = as_json(west.inventory.of_lot(lot_id(GTIN, LOT)))["here"]
+    assert (here["held"], here["patients"], here["possibly"]) == (10, [encode_did(PIA.key)], [encode_did(PIA.key)])
+    assert [recall["patients"] for recall in as_json(south.inventory.recalls())] == [[encode_did(PIA.key)]]
+
+
+def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospitals: Hospitals) -> None:
+    south, west = hospitals.houses["south"], hospitals.houses["west"]
+    hospitals.let(PIA, "west")
+    hospitals.let(PIA, "south")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        west.implants.note_by_lot(GTIN, LOT, None, PIA.key)
+        for _ in range(2):
+            await south.implants.follow(PIA.key, "west")
+        assert len(as_json(south.implants.listed())) == 1
+        assert [west.implants.remove_by_lot(GTIN, LOT, PIA.key) for _ in range(2)] == [True, False]
+        await south.implants.follow(PIA.key, "west")
+
+    hospitals.run(story)
+
+    assert as_json(west.implants.listed()) == as_json(south.implants.listed()) == []
+
+
+def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release_may_have_chosen(
+    hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    north, west = hospitals.houses["north"], hospitals.houses["west"]
+    hospitals.let(PIA, "west")
+    hospitals.let(QUINN, "west")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        with monkeypatch.context() as earlier:
+            earlier.setattr(west.book, "note_scanned", lambda _: None)
+            await hospitals.settled(west.implants.implant(device(10), PIA.key))
+        await hospitals.settled(west.implants.implant(device(11), QUINN.key))
+        await north.counter.recall(GTIN, LOT, [device(13)], 1)
+
+    hospitals.run(story)
+
+    (line,) = as_json(west.implants.listed(recalled=True))
+    assert (line["patient"], line["scanned"], line["possibly"]) == (encode_did(PIA.key), False, True)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_a_followed_serial_number_is_certain_only_if_its_hospital_says_so(hospitals: Hospitals, is_older: bool) -> None:
+    north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
+    hospitals.let(PIA, "west")
+    hospitals.let(PIA, "south")
+    if is_older:
+        west.services = {**west.services, NOTES_SERVICE.name: saying(b"")}
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(west.implants.implant(device(10), PIA.key))
+        assert await south.implants.follow(PIA.key, "west") is not is_older
+        await north.counter.recall(GTIN, LOT, [device(13)], 1)
+
+    hospitals.run(story)
+
+    assert hospitals.recalled() == ({"south": [encode_did(PIA.key)]} if is_older else {})
+
+
+def test_a_patient_who_moves_lets_the_next_hospital_follow_and_the_last_one_forget(hospitals: Hospitals) -> None:
+    north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
+    first = hospitals.let(PIA, "south")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        with pytest.raises(TradeError) as refused:
+            await west.implants.follow(PIA.key, "south")
+        assert refusal(refused) == "product.no_consent"
+        hospitals.let(PIA, "west")
+        assert await west.implants.follow(PIA.key, "south")
+        hospitals.chain.revoke(PIA, first)
+        await north.counter.recall(GTIN, LOT, [], 2)
+
+    hospitals.run(story)
+
+    assert hospitals.recalled() == {"south": [None], "west": [encode_did(PIA.key)]}
+    assert as_json(west.implants.listed())[0]["hospital"] == "south"
+
+
+def test_a_hospital_whose_program_asks_without_leave_is_told_nothing(hospitals: Hospitals) -> None:
+    south = hospitals.houses["south"]
+    hospitals.let(PIA, "south")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        assert await south.services[IMPLANTS_SERVICE.name]("west", PIA.key) == b""
+        assert await south.services[IMPLANTS_SERVICE.name]("west", b"") == b""
+        assert await south.services[NOTES_SERVICE.name]("west", PIA.key) == b""
+
+    hospitals.run(story)
+
+
+@pytest.mark.parametrize(("hospitals", "tells_without_a_line"), [(2, True), (3, False)], indirect=["hospitals"])
+def test_a_request_for_implants_is_a_look_in_the_trail_and_version_3_requires_it(
+    hospitals: Hospitals, tells_without_a_line: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    south, west, ledger = hospitals.houses["south"], hospitals.houses["west"], hospitals.chain.kept
+    for member in ("south", "west"):
+        hospitals.let(PIA, member)
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        with monkeypatch.context() as patch:
+            patch.setattr(implants, "IMPLANTS_TIMEOUT_S", 0)
+            assert bool(await south.implants.on_request("west", PIA.key)) == tells_without_a_line
+        assert [await west.implants.follow(PIA.key, "south") for _ in range(2)] == [True, True]
+        assert len(as_json(west.implants.listed())) == 1
+
+    hospitals.run(story)
+
+    lines = [(line["action"], line["member"]) for line in audit(ledger, PIA.key, ledger.head.header.height)]
+    assert lines[3:] == [("list-records", "west")]
+
+
+def test_a_hospital_that_names_a_device_which_the_patient_never_got_is_not_believed(hospitals: Hospitals) -> None:
+    south, west = hospitals.houses["south"], hospitals.houses["west"]
+    for patient, member in ((PIA, "south"), (PIA, "west"), (QUINN, "south"), (QUINN, "west")):
+        hospitals.let(patient, member)
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        openings = await south.implants.on_request("west", PIA.key)
+        assert len(OPENINGS.decode(openings)) == 1
+        for answer in (openings, b"", encode("none")):
+            south.services = {**south.services, IMPLANTS_SERVICE.name: saying(answer)}
+            with pytest.raises(TradeError) as refused:
+                await west.implants.follow(QUINN.key, "south")
+            assert refusal(refused) == "product.not_told"
+
+    hospitals.run(story)
+
+    assert as_json(west.implants.listed()) == []

@@ -1,0 +1,54 @@
+"""A shipment is on its way while its receiver merges into another member."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from node.hospital.supply_chain.epcis.comparison import Origin
+from node.hospital.supply_chain.operations import Agreement
+from tests.support.council import merge
+from tests.support.json_views import as_json
+from tests.support.served import until
+from tests.support.story import DAY_S
+from tests.support.traders import Traders, packs
+
+
+@pytest.fixture
+def traders(tmp_path: Path) -> Iterator[Traders]:
+    made = Traders(tmp_path, version=3)
+    yield made
+    made.close()
+
+
+@pytest.mark.parametrize("was_announced", [True, False])
+def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> None:
+    north, south, chain = traders.houses["north"], traders.nodes["south"], traders.chain
+
+    async def ship() -> bytes:
+        await traders.commission(["A1"])
+        chain.is_holding = not was_announced
+        shipped = await north.desk.ship(packs(["A1"]), [], "south", Agreement(("PO-1",), "", chain.time_s + DAY_S))
+        await until(lambda: bool(south.trade.book.terms_of(shipped.holding)) == was_announced)
+        return shipped.holding
+
+    shipment = traders.run(ship)
+    traders.leave("south")
+    chain.followers = [each for each in chain.followers if each not in south.trade.followers]
+    chain.is_holding = False
+    chain.order_held()
+    merge(chain, "south", "west")
+    traders.houses["west"].close()
+    chain.followers = [each for each in chain.followers if each not in traders.houses["west"].followers]
+    west = traders.houses["west"] = traders.nodes["west"].with_key_of(south).trade
+    west.book.adopt(south.folder / "trade" / "book.db")
+
+    assert Origin(north, chain.kept).is_shipped("west", packs(["A1"]), [])  # So its shipping event is known.
+
+    async def receive() -> None:
+        await until(lambda: west.book.terms_of(shipment) is not None)
+        await traders.settled(west.desk.receive(shipment, accept=True))
+
+    traders.run(receive)
+
+    assert [(each["to"], each["status"]) for each in as_json(west.inventory.shipments())] == [("south", "received")]

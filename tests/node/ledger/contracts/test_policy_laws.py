@@ -1,0 +1,88 @@
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from caretrace.protocol.codec import typed_id
+from caretrace.protocol.consent import Provision
+from node.ledger.contracts.entries import ConsentEntry
+from node.ledger.contracts.policy import Request, decide, explain
+from tests.support.asking import CONSENT, OTHER, ask, consent
+from tests.support.policy_model import model_permits
+from tests.support.provisions import (
+    ACTIONS,
+    CATEGORIES,
+    MEMBERS,
+    PRACTITIONERS,
+    PURPOSES,
+    STUDIES,
+    TAGS,
+    TEAMS,
+    provisions,
+)
+
+requests = st.builds(
+    lambda practitioner, role, action, purpose, category, tags, day, time_s, teams, study: ask(
+        practitioner=practitioner,
+        role=role,
+        action=action,
+        purpose=purpose,
+        category=category,
+        tags=tuple(tags),
+        year=day // 10_000,
+        day=day if day % 10_000 else 0,
+        time_s=time_s,
+        care_teams=tuple(teams),
+        study=study,
+    ),
+    st.sampled_from((*PRACTITIONERS, None)),
+    st.sampled_from([f"{member}/{role}" for member in MEMBERS for role in ("nurse", "physician")]),
+    st.sampled_from(ACTIONS),
+    st.sampled_from(PURPOSES),
+    st.sampled_from(CATEGORIES),
+    st.lists(st.sampled_from(TAGS), max_size=2),
+    st.sampled_from((0, 2017_00_00, 2018_00_00, 2018_06_14, 2018_06_15, 2020_00_00, 2022_06_16, 2023_00_00)),
+    st.integers(85, 115),
+    st.lists(st.sampled_from(TEAMS), max_size=2),
+    st.sampled_from((*STUDIES, None)),
+)
+entries = st.builds(
+    consent,
+    provisions(),
+    uses=st.sampled_from((None, None, 1)),
+    is_exclusion=st.sampled_from((False, False, False, True)),
+    ended_ms=st.sampled_from((None, None, None, 7)),
+)
+
+
+@settings(max_examples=250)
+@given(st.lists(entries, max_size=4), requests, st.integers(0, 15))
+def test_the_policy_decides_as_the_plain_model_does(
+    consents: list[ConsentEntry], request: Request, spent_bits: int
+) -> None:
+    named = [(bytes([number]) * 32, entry) for number, entry in enumerate(consents)]
+    spent = tuple(name for number, (name, entry) in enumerate(named) if entry.uses and spent_bits >> number & 1)
+
+    decision = decide(named, request, spent)
+
+    assert decision.is_permitted is model_permits(named, request, spent)
+
+
+@settings(max_examples=50)
+@given(st.lists(entries, max_size=4), requests)
+def test_every_decision_can_be_explained(consents: list[ConsentEntry], request: Request) -> None:
+    named = [(bytes([number]) * 32, entry) for number, entry in enumerate(consents)]
+
+    decision = decide(named, request)
+
+    words = explain(decision, named, request)
+    assert decision.consent is None or typed_id("x", decision.consent)[2:] in words
+    assert len(words) > 10
+
+
+@settings(max_examples=50)
+@given(provisions(), requests, provisions())
+def test_an_exclusion_never_makes_a_request_permitted(root: Provision, request: Request, shut: Provision) -> None:
+    before = decide([(CONSENT, consent(root))], request)
+
+    after = decide([(CONSENT, consent(root)), (OTHER, consent(shut, is_exclusion=True))], request)
+
+    assert before.is_permitted or not after.is_permitted

@@ -1,0 +1,148 @@
+"""The line of an export, and the approval of a plan: validators decide them, whatever a hospital signs."""
+
+import pytest
+
+from caretrace.protocol.study import (
+    EXPORT_PAGE,
+    AdmitToExport,
+    Applicant,
+    CohortPulled,
+    Plan,
+    PullCohort,
+    RegisterWithPlan,
+    approval_digest,
+)
+from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.study_export import LINE_VALID_MS, REQUEST_VALID_MS, line_ms
+from node.ledger.execution.includable import AdmissionError, check_method
+from tests.node.hospital.research.test_sealed_rules import Sealing
+from tests.support.cohorts import PROTOCOL, rule
+from tests.support.small_ledger import service
+
+
+class Exports(Sealing):
+    def __init__(self, folder, version=4):
+        super().__init__(folder, version=version)
+        self.id = self.approved()
+        for patient in [self.pia, *self.patients(3)]:
+            self.seal(rule(), patient)
+
+    def admit(self, member="north", *, has_ticket=True):
+        applicant = Applicant(self.pia.key, self.false_ticket(self.id) if has_ticket else None)
+        return self.do("study.admit", AdmitToExport(self.id, (applicant,)), [service(member)], member)
+
+    def write(self, member="north", place=0):
+        return self.do("study.pull", PullCohort(self.id, place), [service(member)], member)
+
+    def has_line(self):
+        return bool(
+            line_ms(self.ledger.state, self.id, self.study(self.id), self.pia.key, self.time_ms - LINE_VALID_MS)
+        )
+
+    def wait(self, time_ms):
+        self.time_ms += time_ms
+        return self.seal(rule(), self.patients(4)[-1])
+
+
+@pytest.fixture
+def world(tmp_path):
+    world = Exports(tmp_path)
+    yield world
+    world.ledger.ledger.close()
+
+
+CHANGES = {
+    "stopped": (lambda world: world.stop(world.id), "study.not_open"),
+    "withdraws by a seal": (lambda world: world.seal(world.id), "study.not_participant"),
+    "withdraws": (lambda world: world.withdraw(world.id), "study.not_participant"),
+    "ends the rule": (lambda world: world.set_rule(None), "study.not_participant"),
+    "new version": (lambda world: world.state_study(world.id), "study.not_open"),
+    "too late": (lambda world: world.wait(REQUEST_VALID_MS), "study.export_not_requested"),
+}
+
+
+@pytest.mark.parametrize("is_public", [False, True])
+def test_the_line_is_a_released_event_that_names_one_patient(world, is_public):
+    if is_public:
+        world.set_rule(rule())
+
+    asked, admitted, line = world.pull(world.id, EXPORT_PAGE), world.admit(has_ticket=not is_public), world.write()
+
+    (event,) = line.events
+    assert (asked.events[0].patients, admitted.code, world.has_line()) == ((), "ok", True)
+    assert (type(event), event.patients, event.researcher, event.is_export) == (
+        CohortPulled,
+        (world.pia.key,),
+        world.ren.key,
+        True,
+    )
+    trail = [world.ledger.ledger.outcome(*place).id for place in world.ledger.ledger.trail(world.pia.key)]
+    assert (line.id in trail, admitted.id in trail, asked.id in trail) == (True, False, False)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_hospital_can_neither_admit_nor_write_a_line_after(world, change):
+    act, code = CHANGES[change]
+    world.pull(world.id, EXPORT_PAGE)
+    world.admit()
+    assert act(world).code == "ok"
+
+    assert (world.write().code, world.admit().code, world.write().code, world.has_line()) == (code, code, code, False)
+
+
+def test_a_line_ends_with_a_withdrawal_and_after_a_day(world):
+    world.pull(world.id, EXPORT_PAGE)
+    world.admit()
+    world.write()
+    world.wait(LINE_VALID_MS)
+    assert not world.has_line()
+    world.pull(world.id, EXPORT_PAGE)
+    world.write()
+    assert world.has_line()
+
+    world.seal(world.id)
+
+    assert not world.has_line()
+
+
+def test_a_plain_pull_a_missing_ticket_or_another_hospital_is_not_enough(world):
+    world.pull(world.id)
+    assert world.admit().code == "study.export_not_requested"
+    world.pull(world.id, EXPORT_PAGE)
+
+    refused = [world.admit(has_ticket=False), world.admit("east"), world.write()]
+    world.admit()
+    refused += [world.write("east"), world.write(place=1), world.write(place=2**62)]
+
+    assert {each.code for each in refused} == {"study.not_participant"}
+
+
+def test_under_version_3_a_pull_has_no_further_case(tmp_path):
+    world = Exports(tmp_path, 3)
+
+    assert (world.pull(world.id, EXPORT_PAGE).code, world.write().code) == ("study.no_page", "identity.unknown")
+    world.ledger.ledger.close()
+
+
+def test_a_board_approves_a_plan_only_by_signing_it(world):
+    plan = Plan((("age:40-79",),), "year", True)
+    study = derived_id(
+        world.do("study.register/2", RegisterWithPlan(None, world.terms(), plan), [world.ren], "south").id
+    )
+    other = approval_digest(PROTOCOL, Plan((("age:40-79",),), "year", False))
+
+    codes = [world.approve(study, protocol=each).code for each in (PROTOCOL, other, approval_digest(PROTOCOL, plan))]
+
+    assert codes == ["study.plan_not_signed", "study.other_version", "ok"]
+    assert world.ledger.ledger.outcome(*next(iter(world.ledger.ledger.trail(study)))).events[0].subjects == (
+        "study",
+        "researcher",
+    )
+
+
+def test_a_node_takes_no_call_of_version_4_from_a_patient_whose_trail_would_then_have_it(world):
+    call = RegisterWithPlan(None, world.terms(), Plan((), "year", False))
+    check_method(world.sign("study.register/2", call, [world.ren], "south"), world.ledger.state)
+
+    with pytest.raises(AdmissionError, match="patients cannot"):
+        check_method(world.sign("study.register/2", call, [world.pia]), world.ledger.state)

@@ -1,0 +1,92 @@
+"""Nodes that ask each other how they are, over a network that only carries requests."""
+
+from collections.abc import Awaitable, Callable
+from typing import cast
+
+import pytest
+import trio
+
+from node.ledger.network.peers import Carrier, PeerStatus
+from node.ledger.replication.peer_info import Presences
+
+Answer = Callable[[str, bytes], Awaitable[bytes]]
+
+
+class Cable:
+    """What one node sees of the network: everybody on the cable is connected."""
+
+    def __init__(self, name: str, services: dict[str, Answer]) -> None:
+        self.name, self.services = name, services
+
+    def statuses(self) -> list[PeerStatus]:
+        return [
+            PeerStatus(name=name, connected=True, latency_ms=None, why="")
+            for name in self.services
+            if name != self.name
+        ]
+
+    def on_request(self, _service: str, answer: Answer) -> None:
+        self.services[self.name] = answer
+
+    def on_connected(self, _listener: Callable[[str], None]) -> None:
+        pass
+
+    async def request(self, peer: str, _service: str, payload: bytes, _timeout_s: float) -> bytes:
+        return await self.services[peer](self.name, payload)
+
+
+@pytest.mark.parametrize(("clocks_ms", "ahead_ms"), [((0, 0, 0), 600_000), ((-1000, 0, 900_000), 600_000)])
+async def test_a_clock_is_compared_with_the_median_of_the_others(
+    clocks_ms: tuple[int, ...], ahead_ms: int, autojump_clock: trio.abc.Clock
+) -> None:
+    services: dict[str, Answer] = {}
+
+    def node(name: str, off_ms: int, *, votes: bool = True) -> Presences:
+        clock = lambda: 1_800_000_000_000 + off_ms  # noqa: E731
+        return Presences(lambda: votes, clock, cast(Carrier, Cable(name, services)), lambda: frozenset(services))
+
+    others = [node(name, off_ms) for name, off_ms in zip(("east", "south", "west"), clocks_ms, strict=True)]
+    north = node("north", 600_000, votes=False)
+    assert north.clock_ahead_ms is None
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(north.run)
+        nursery.start_soon(others[0].run)
+        await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+
+    assert north.clock_ahead_ms == ahead_ms
+    assert north.followers == frozenset()
+    assert others[0].followers == {"north"}
+
+
+@pytest.mark.parametrize(("validators", "asked"), [({"north"}, 5), (set(), 1)])
+async def test_a_peer_that_does_not_vote_is_asked_often_only_if_it_is_a_validator(
+    validators: set[str], asked: int, autojump_clock: trio.abc.Clock
+) -> None:
+    services: dict[str, Answer] = {}
+    questions = []
+    Presences(lambda: bool(questions.append("asked")), int, cast(Carrier, Cable("north", services)), frozenset)
+    east = Presences(lambda: True, int, cast(Carrier, Cable("east", services)), lambda: frozenset(validators))
+
+    with trio.move_on_after(9):
+        await east.run()
+
+    assert len(questions) == asked
+
+
+@pytest.mark.parametrize(("peers", "asked"), [(32, 32), (33, 2)])
+async def test_in_a_large_network_only_the_validators_are_asked(
+    peers: int, asked: int, autojump_clock: trio.abc.Clock
+) -> None:
+    services: dict[str, Answer] = {}
+    questions = []
+    for number in range(peers):
+        cable = cast(Carrier, Cable(f"m{number}", services))
+        Presences(lambda: not questions.append("asked"), int, cable, frozenset)
+    east = Presences(lambda: True, int, cast(Carrier, Cable("east", services)), lambda: frozenset({"m0", "m1"}))
+
+    with trio.move_on_after(9):
+        await east.run()
+
+    assert len(questions) == asked

@@ -1,0 +1,329 @@
+"""Requests reach a hospital and get its answer, and notices reach patients. Nobody else reads or forges either."""
+
+import json
+import secrets
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.keys.encryption import Words, find_words, open_message, seal_message, seal_words
+from caretrace.protocol.emergency import SealedWords
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import ChooseMember, Delegate
+from caretrace.protocol.record import RequestCorrection
+from caretrace.protocol.signatures import sign
+from caretrace.protocol.transaction import decode_transaction
+from node.hospital.messages import exchange
+from node.hospital.messages.notices import notice
+from node.hospital.messages.store import Details
+from node.hospital.people.patient_index import Cause
+from node.hospital.records.uploads import About
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.views.record import show_correction
+from tests.node.hospital.mail.test_mailer import HERS
+from tests.node.hospital.mail.test_mailer import Town as MailTown
+from tests.node.servers.api.test_guardian_limits import DAD, Family
+from tests.node.servers.api.test_unclaimed_files_api import PIA
+from tests.support.hospitals import content_of
+from tests.support.live_node import sealing_secret
+from tests.support.served import operating, services_of
+from tests.support.signing_clients import By, letting_people_in
+from tests.support.small_ledger import Actor, service
+from tests.support.supply import GTIN, LOT
+from tests.support.traders import Traders, packs
+
+DORA, SAID, HERSELF = Actor("dora"), "Ich kenne diese Pflegerin.\nSie ist meine Nachbarin.", encode_did(PIA.key)
+
+
+class Office(Family):
+    """Pia is a patient of north. The requests are written as docs/spec/messages.md says."""
+
+    async def connect(self, closing: AsyncExitStack) -> None:
+        self.people, self.officers = {}, {}
+        for name, node in self.nodes.items():
+            services = services_of(node, self.chain)
+            self.people[name] = await closing.enter_async_context(letting_people_in(services, node.folder / "p.sock"))
+            self.officers[name] = await closing.enter_async_context(operating(services, node.folder / "o.sock"))
+        self.chain_id = self.chain.genesis.chain_id
+
+    def request(self, kind: str = "complaint", who: Actor = PIA, to: str = "south", **other: Any) -> dict[str, Any]:
+        body = {"hospital": to, "patient": HERSELF, "id": secrets.token_hex(16), "kind": kind, "record": ""}
+        body |= {"until_s": self.chain.time_s + 3600} | other
+        subject = self.chain_id + parse_did(body["patient"]) + who.key + bytes.fromhex(body["id"])
+        details = body.pop("details", json.dumps({"words": SAID, "answer": "forged"}).encode())
+        sealed = seal_message(self.nodes[to].custodian.encryption_key, details, subject)
+        said = ("CARETRACE/request/1", self.chain_id.hex(), to, body["patient"], body["id"], kind)
+        said += (body["record"] or "-", sha256(sealed).hexdigest(), str(body["until_s"]))
+        signature = sign(who.seed, " ".join(said).encode())
+        return body | {"sealed": b64encode(sealed).decode(), "signature": b64encode(signature).decode()}
+
+    async def send(self, body: dict[str, Any], who: Actor = PIA, at: str = "north") -> str:
+        """Return the code of the refusal, or nothing."""
+        return (await self.people[at].post("/v1/messages", json=body, auth=By(who))).json().get("code", "")
+
+    async def page(self, who: Actor = PIA, at: str = "north", pass_for: str = "", **more: Any) -> Any:
+        until_s = self.chain.time_s + 3600
+        signature = sign(
+            who.seed, f"CARETRACE/message-pass/1 {self.chain_id.hex()} {pass_for or at} {until_s}".encode()
+        )
+        body = {"until_s": until_s, "signature": b64encode(signature).decode()} | more
+        answer = await self.people[at].post("/v1/messages/list", json=body, auth=By(who))
+        assert "Nachbarin" not in answer.text
+        return answer.json()
+
+    async def messages(self, who: Actor = PIA, at: str = "north", **more: Any) -> list[dict[str, Any]]:
+        def opened(each: dict[str, Any]) -> Any:
+            subject = self.chain_id + parse_did(each["patient"]) + who.key + bytes.fromhex(each["id"])
+            return json.loads(open_message([sealing_secret(who)], b64decode(each["sealed"]), subject))
+
+        return [each | {"details": opened(each)} for each in (await self.page(who, at, **more))["messages"]]
+
+    async def officer(self, name: str, at: str = "south", **asked: Any) -> Any:
+        return (await self.officers[at].post(f"/v1/officer/{name}", json=asked | {"by": "Ruth"})).json()
+
+    async def answer(self, body: dict[str, Any], outcome: str = "agreed", words: str = "Sorry.") -> Any:
+        asked = {"patient": body["patient"], "id": body["id"], "outcome": outcome, "words": words}
+        return await self.officer("answer", body["hospital"], **asked)
+
+    async def announce(self) -> None:
+        for node in [*self.nodes.values()]:
+            await node.messages.announcements.step()
+
+    async def record(self) -> bytes:
+        return (
+            await self.north.deposits.take(content_of(b"made up"), About(patient=PIA.key, categories=("note",)))
+        ).record
+
+
+@pytest.fixture
+async def office(tmp_path: Path) -> AsyncIterator[Office]:
+    made = Office(tmp_path)
+    async with AsyncExitStack() as closing:
+        closing.callback(made.chain.close)
+        await made.connect(closing)
+        yield made
+
+
+async def test_a_request_to_another_hospital_is_answered_there_and_its_words_reach_nobody_else(office: Office) -> None:
+    body = office.request()
+    assert [await office.send(body), await office.send(body)] == ["", ""]
+
+    (received,) = (await office.officer("requests"))["requests"]
+    assert (received["words"], received["answer"], received["patient"]["did"]) == (SAID, "", HERSELF)
+    assert (await office.officers["south"].get("/v1/officer/inbox")).json()["requests"] == 1
+    assert (await office.officer("requests", "north"))["total"] == 0
+    (waiting,) = await office.messages()
+    assert (waiting["outcome"], waiting["is_new"], waiting["due"]) == (None, False, received["due"])
+
+    assert (await office.answer(body, words=" \n"))["code"] == "request.invalid"
+    assert [(await office.answer(body))["answered_by"] for _ in range(2)] == ["Ruth", "Ruth"]
+    assert (await office.answer(body, "declined"))["code"] == "message.ended"
+    (answered,) = await office.messages()
+    assert (answered["outcome"], answered["is_new"]) == ("agreed", True)
+    assert answered["details"] == {"words": SAID, "answer": "Sorry."}
+    assert [each["is_new"] for each in await office.messages(seen=[body["id"]])] == [False]
+    assert (await office.officer("requests"))["total"] == 0
+
+
+async def test_a_request_that_is_changed_old_or_about_another_file_is_refused(office: Office) -> None:
+    office.chain.register(DORA)
+    hers, own = IdKind.RECORD.id(await office.record()), encode_did(DORA.key)
+
+    assert {
+        await office.send(office.request() | {"kind": "erasure"}),
+        await office.send(office.request() | {"hospital": "north"}),
+        await office.send(office.request(until_s=office.chain.time_s - 1)),
+        await office.send(office.request(), DORA),
+        await office.send(office.request(details=b"\xff no JSON")),
+        await office.send(office.request(details=json.dumps({"words": "a" * 4001}).encode())),
+    } == {"message.invalid"}
+    assert await office.send(office.request(who=DORA), DORA) == "message.not_yours"
+    assert await office.send(office.request("correction", DORA, patient=own, record=hers), DORA) == "message.not_yours"
+    assert await office.send(office.request() | {"hospital": "nowhere"}) == "member.unknown"
+    assert (await office.officer("requests"))["total"] == 0
+
+
+async def test_a_hospital_limits_the_open_requests_of_one_sender(
+    office: Office, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exchange, "OPEN_MAX", 1)
+
+    assert [await office.send(office.request()) for _ in range(2)] == ["", "message.too_many"]
+
+
+async def test_only_a_member_with_the_readers_pass_gets_messages(office: Office) -> None:
+    await office.send(office.request())
+    until_s = office.chain.time_s + 60
+    signature = sign(PIA.seed, f"CARETRACE/message-pass/1 {office.chain_id.hex()} north {until_s}".encode())
+    query = exchange.MessageQuery(PIA.key, until_s, signature, (PIA.key,), (), 0)
+
+    assert await office.north.messages.exchange.fetch("south", query)
+    assert await office.south.messages.exchange.fetch("north", query) is None
+    assert (await office.page(pass_for="south"))["code"] == "message.invalid"
+
+
+async def test_a_silent_hospital_is_named_and_takes_no_request(office: Office) -> None:
+    await office.send(office.request())
+    office.north.peers.nodes = {}
+
+    assert (await office.page())["unanswered"] == ["south"]
+    assert await office.send(office.request()) == "message.unavailable"
+
+
+async def test_withdrawn_words_are_erased_and_cannot_be_sent_again(office: Office) -> None:
+    body = office.request()
+    await office.send(body)
+
+    assert await office.send(office.request("withdrawal", id=body["id"])) == ""
+    assert await office.send(body) == ""
+
+    (erased,) = await office.messages()
+    assert (erased["outcome"], erased["is_erased"], erased["details"]) == ("withdrawn", True, {})
+    assert [each["words"] for each in (await office.officer("requests", patient=HERSELF))["requests"]] == [""]
+    assert (await office.answer(body))["code"] == "message.ended"
+    assert await office.send(office.request("withdrawal")) == "message.not_found"
+
+
+async def test_a_forgotten_patient_has_no_messages(office: Office) -> None:
+    await office.send(office.request())
+
+    await office.south.forgetting.forget("names", PIA.key, [])
+
+    assert await office.messages() == []
+    assert (await office.officer("requests"))["total"] == 0
+
+
+async def test_a_successor_has_the_requests_of_its_predecessor(office: Office) -> None:
+    await office.send(office.request())
+
+    for _ in range(2):
+        await office.north.messages.store.adopt(office.south.data_keys)
+
+    assert [each["words"] for each in (await office.officer("requests", "north"))["requests"]] == [SAID]
+
+
+@pytest.mark.parametrize("is_by_command", [True, False])
+async def test_a_correction_on_the_ledger_is_one_request_and_is_refused_there(
+    office: Office, is_by_command: bool
+) -> None:
+    record, key = await office.record(), office.north.custodian.encryption_key
+    if not is_by_command:
+        await office.send(office.request("correction", to="north", record=IdKind.RECORD.id(record)))
+    words = SealedWords(key, seal_words(key, "on the ledger", Words(office.chain_id, PIA.key, PIA.key)))
+    assert office.chain.do("record.request_correction", RequestCorrection(record, (words,)), [PIA]).code == "ok"
+
+    (received,) = (await office.officer("requests", "north"))["requests"]
+    await office.answer({"hospital": "north", "patient": HERSELF, "id": received["id"]}, "declined", "It is right.")
+
+    ledger = office.chain.kept
+    assert received["words"] == ("on the ledger" if is_by_command else SAID)
+    assert show_correction(ledger.state, record).status == "refused"
+    refusal = decode_transaction(ledger.block(ledger.head.height).envelopes[0]).arguments
+    about = Words(office.chain_id, PIA.key, MEMBERS.get(ledger.state, "north").organisation_key)
+    assert (find_words([sealing_secret(PIA)], refusal.words, about) == "It is right.") == is_by_command
+    assert (await office.officer("requests", "north"))["total"] == 0
+
+
+async def test_a_delegate_sees_notices_and_own_requests_but_not_those_of_the_patient(office: Office) -> None:
+    office.chain.register(DORA)
+    assert (
+        office.chain.do("identity.delegate", Delegate(DORA.key, ("read",), office.chain.time_s + 900), [PIA]).code
+        == "ok"
+    )
+    hers = office.request()
+    await office.send(hers)
+    await office.send(office.request("erasure", DORA), DORA)
+    assert (await office.officer("notice", patient=HERSELF, look_time="2026-03-01T02:47:00Z"))["readers"] == 2
+    await office.announce()
+
+    assert {each["kind"] for each in await office.messages(DORA)} == {"erasure", "unjustified"}
+    assert {each["kind"] for each in await office.messages()} == {"complaint", "erasure", "unjustified"}
+    assert await office.send(office.request("withdrawal", DORA, id=hers["id"]), DORA) == "message.not_found"
+    office.chain.time_ms += 901_000
+    assert await office.south.messages.store.shown_to(DORA.key, PIA.key) == []
+
+
+@pytest.mark.parametrize(("age", "kinds"), [(5, {"complaint", "recall"}), (16, {"complaint"})])
+async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_topics_are_closed(
+    office: Office, age: int, kinds: set[str]
+) -> None:
+    await office.with_child(age)
+    child, body = encode_did(office.child), office.request(who=DAD, to="north", patient=encode_did(office.child))
+    await office.add({"resourceType": "Condition"})
+    assert await office.send(body, DAD, "south") == ""
+    await office.answer(body)
+    await office.north.messages.store.add(office.child, notice("recall", Details(about="The pill"), 1))
+    await office.announce()
+
+    assert {each["kind"] for each in await office.messages(DAD, "south")} == kinds
+    assert (await office.page(DAD, "south", patient=child))["withheld"] == ("recall" not in kinds)
+
+
+async def test_a_frozen_file_shows_no_notice(office: Office) -> None:
+    await office.north.closures.freeze(PIA.key, Cause(1, "Ruth", "claimed by the wrong person"))
+
+    assert (await office.officer("notice", "north", patient=HERSELF, look_time="2026-03-01"))["readers"] == 0
+    assert await office.messages() == []
+
+
+async def test_a_notice_follows_a_patient_to_her_new_hospital(office: Office) -> None:
+    office.chain.followers.append(office.north.messages.announcements)
+    await office.north.messages.tell_of_namesake(PIA.key, "east")
+    await office.announce()
+
+    assert office.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
+    await office.announce()
+
+    assert [(each["kind"], each["details"]) for each in await office.messages(at="south")] == [
+        ("other-file", {"about": "east"})
+    ]
+
+
+async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path: Path) -> None:
+    town = MailTown(tmp_path)
+    try:
+        await town.subscribe()
+        messages = town.node.messages
+        await messages.store.add(PIA.key, notice("recall", Details(about="Lithium"), town.time_ms))
+        for _ in range(2):
+            await messages.announcements.step()
+            messages.announcements.on_connected("north")
+
+        ((address, text),) = await town.sent()
+    finally:
+        town.smtp.stop()
+        town.close()
+
+    assert address == HERS
+    assert "A hospital has sent a message about you" in text
+    assert "https://north.example/#messages" in text
+    assert "Lithium" not in text
+
+
+def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
+    world = Traders(tmp_path, version=3)
+    north, counter = world.nodes["north"].messages, world.houses["north"].counter
+    world.chain.followers.append(north.recall_notices)
+
+    async def story() -> list[list[Any]]:
+        await world.commission(["1", "2"])
+        for patient, pack in zip((PIA, DORA), packs(["1", "2"]), strict=True):
+            world.chain.register(patient)
+            await world.settled(counter.dispense(pack, patient.key))
+        await north.recall_notices.step()
+        await counter.recall(GTIN, LOT, packs(["1"]), 1)
+        await north.recall_notices.step()
+        return [await north.store.of(each.key) for each in (PIA, DORA)]
+
+    try:
+        (hers,), others = world.run(story)
+    finally:
+        world.close()
+
+    assert (hers.kind, hers.details, others) == ("recall", Details(about=f"GTIN {GTIN}", reference=LOT), [])

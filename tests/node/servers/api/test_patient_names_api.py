@@ -1,0 +1,428 @@
+"""Patients by name: what the node stores, who finds whom, and what is noted."""
+
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from datetime import date
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.codec import typed_id
+from caretrace.protocol.emergency import OpenEmergency
+from caretrace.protocol.people import EnrolPractitioner
+from caretrace.protocol.record import RegisterRecord
+from caretrace.protocol.transaction import derived_id
+from node.formats.fhir.patient_matching import Demographics, birth_dates, demographics_of, distance
+from node.hospital.people.patient_index import NUMBERS_PER_HOUR, Query, SearchError
+from node.servers.api.record import SUMMARY_COUNTS
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.provisions import provision
+from tests.support.served import operating, services_of
+from tests.support.signing_clients import By, letting_people_in
+from tests.support.small_ledger import Actor, service
+
+OTTO, TWIN, ANA, BEN, RAY = (Actor(name) for name in ("otto", "twin", "ana", "ben", "ray"))
+NAMES = "/v1/patient-names"
+CARD = {"name": "WEISS, Otto Friedrich", "birth_date": "09.02.1951"}
+
+
+def did(who: Actor) -> str:
+    return encode_did(who.key)
+
+
+class Hospitals:
+    """Otto and twin are patients of north. Ana is a physician there and ray a researcher; ben works at south."""
+
+    def __init__(self, folder: Path, version: int = 0) -> None:
+        self.chain, self.folder = LiveChain(folder, version=version), folder
+        self.chain.time_ms = int(time.time() * 1000) - 120_000
+        self.chain.register(OTTO)
+        self.chain.register(TWIN)
+        self.chain.enrol(ANA, "north")
+        self.chain.enrol(BEN)
+        enrolment = EnrolPractitioner(RAY.sealing_key, "researcher", self.chain.time_s, self.chain.time_s + 9999)
+        self.chain.do("identity.enrol_practitioner", enrolment, [RAY, service("north")])
+        self.nodes = {name: MemberNode(name, folder / name, self.chain) for name in ("north", "south")}
+        for node in self.nodes.values():
+            node.peers.nodes = self.nodes
+
+    async def ask(self, who: Actor, route: str, at: str = "north", **body: Any) -> Any:
+        """Return the answer, or the code of the refusal."""
+        async with letting_people_in(services_of(self.nodes[at], self.chain), self.folder / "people.sock") as client:
+            answer = await client.post(f"{NAMES}{route}", auth=By(who), json=body)
+        return answer.json() if answer.is_success else answer.json()["code"]
+
+    @asynccontextmanager
+    async def desk(self) -> AsyncIterator["Desk"]:
+        async with operating(services_of(self.nodes["north"], self.chain), self.folder / "node.sock") as client:
+            yield Desk(client)
+
+    def notes(self, at: str) -> list[Any]:
+        return list(self.nodes[at].patient_search.notes.read(date.min, date.max))
+
+
+class Desk:
+    def __init__(self, client: httpx.AsyncClient) -> None:
+        self.client = client
+
+    async def type(self, number: str, who: Actor | None = OTTO, **other: Any) -> str:
+        card = {"given": "Otto", "family": "Weiß", "birth_date": "9.2.1951", "patient": did(who) if who else ""}
+        return (await self.client.post(NAMES, json=card | {"number": number} | other)).json().get("code", "ok")
+
+    async def file(self, number: str, who: Actor, **patient: Any) -> str:
+        query = {"patient": did(who), "number": number, "keep": "true"}
+        answer = (await self.client.post("/v1/patient-numbers", params=query, json={"people": [patient]})).json()
+        return answer.get("code") or answer["standing"]
+
+    async def find(self, field: str = "name", **query: str) -> list[Any]:
+        return [each[field] for each in (await self.client.post(f"{NAMES}/find", json=query)).json()["patients"]]
+
+
+@pytest.fixture
+def hospitals(tmp_path: Path) -> Iterator[Hospitals]:
+    made = Hospitals(tmp_path)
+    yield made
+    made.chain.close()
+
+
+def test_names_are_found_as_people_type_them() -> None:
+    person = Demographics("Anne-Marie Zoë", "von Müller-Łącki", former=("O'Neill",))
+    same = [
+        "annemarie MUELLER-LACKI",
+        "Muller, Zoe",
+        "Dr. Zoe Eva von Müller",
+        "lacki",
+        "Anne Marie ONeill",
+        "vonmullerlacki",
+    ]
+    misspelt, others = ["Zoe Mülelr", "Anemarie Müller", "Miller"], ["Zoe", "von", "Zoe Meier", "Otto Müller", "", "%"]
+
+    assert [distance(each, person) for each in same + misspelt + others] == [0] * 6 + [1] * 3 + [None] * 6
+    assert distance("Müller", person, needs_given=True) is None
+    assert distance("王小明", Demographics("小明", "王"), needs_given=True) == 0
+    assert distance("Weiss Otto", Demographics("", "Otto Weiß"), needs_given=True) == 0
+
+
+def test_birth_dates_are_read_as_people_type_them() -> None:
+    today = date(2026, 12, 1)
+    same = [
+        "1951-02-09",
+        "9.2.1951",
+        " 09. 02. 51",
+        "19510209",
+        "09021951",
+        "9. Februar 1951",
+        "Feb 9th, 1951",
+        "1951/2/9",
+    ]
+
+    assert [birth_dates(each, today) for each in same] == [["1951-02-09"]] * len(same)
+    assert birth_dates("2/9/1951", today) == ["1951-09-02", "1951-02-09"]
+    assert birth_dates("1.3.20", today) == ["1920-03-01", "2020-03-01"]
+    assert [birth_dates(each, today) for each in ("30.2.1951", "1951", "1.1.2030", "1.1." + "9" * 50)] == [[]] * 4
+
+
+def test_a_patient_resource_gives_its_current_name_and_an_older_file_does_not_undo_a_marriage() -> None:
+    names = [{"use": "maiden", "family": "Berg"}, {"use": "official", "given": ["Nora", "Eva"], "family": "Lind"}]
+    places = [{"use": "old", "city": "Kiel"}, {"line": ["Ring 1"], "postalCode": "53111", "city": "Bonn"}]
+    married = demographics_of([{"name": names, "birthDate": "1950-02-03", "address": places}])
+
+    assert married == Demographics("Nora Eva", "Lind", "1950-02-03", "Ring 1, 53111 Bonn", ("Berg",))
+    assert married.updated(Demographics("Nora", "Berg", "1950", "Kiel")) == married
+    assert married.updated(demographics_of([{"name": [7, {"given": {}}], "birthDate": [], "address": "x"}])) == married
+
+
+async def test_two_people_with_one_name_and_birth_date_are_both_found_also_with_a_misspelling(
+    hospitals: Hospitals,
+) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712", address="Ring 1")
+        await desk.type("A-0815", TWIN, address="Markt 2")
+        await desk.type("4713", None, family="Weise")
+
+        assert await desk.find("address", **CARD) == ["Ring 1", "Markt 2", None]
+        assert await desk.find("exact", name="Oto Weiss", birth_date="1951-02-09") == [False] * 3
+        assert await desk.find("patient", number="a 0815") == [did(TWIN)]
+        assert await desk.find("patient", number="004713") == [None]
+        assert await desk.find(name="Otto Weiss", birth_date="10.2.1951") == []
+
+
+async def test_a_mistyped_number_is_corrected_and_then_free_for_its_patient(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4721")
+        taken = await desk.type("4721", TWIN, given="Berta")
+
+        assert (taken, await desk.type("4712", replaces="4721")) == ("patient.another", "ok")
+        assert await desk.type("4712", replaces="4721") == await desk.type("4721", TWIN, given="Berta") == "ok"
+        assert (await desk.find(number="4721"), await desk.find("patient", **CARD)) == (["Berta Weiß"], [did(OTTO)])
+
+
+async def test_a_moved_number_takes_along_the_name_from_a_file_but_not_a_typed_one(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("kis|1")
+        await desk.file("kis|2", OTTO, name=[{"given": ["Berta"], "family": "Lind"}])
+        assert await desk.type("kis|3", replaces="kis|2", same_person=True) == "patient.number_in_use"
+        move = {"numbers": ["kis|1"], "patient": did(TWIN), "reason": "typo"}
+        await desk.client.post("/v1/patient-numbers/moves", json=move)
+        typed = await desk.find(number="1")
+        await desk.client.post("/v1/patient-numbers/moves", json=move | {"numbers": ["kis|2"]})
+
+        assert (typed, await desk.find(number="2"), await desk.find("patient", number="2")) == (
+            [None],
+            ["Berta Lind"],
+            [did(TWIN)],
+        )
+
+
+async def test_another_name_or_birth_date_needs_a_confirmation_at_the_desk_and_in_a_file(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712")
+
+        assert await desk.file("kis|4712", OTTO, name=[{"given": ["Berta"]}]) == "patient.unconfirmed"
+        assert await desk.file("kis|4712", OTTO, address=[{"city": "Bonn"}]) == "known"
+        assert await desk.type("kis|4712", birth_date="2/9/1951") == "search.birth_date"
+        assert await desk.type("kis|4712", birth_date="2.9.1951") == "patient.unconfirmed"
+        assert await desk.type("kis|4712", birth_date="2.9.1951", same_person=True) == "ok"
+        assert await desk.find(**CARD) == []
+        assert await desk.find("address", name="weiss", birth_date="2 Sep 1951") == ["Bonn"]
+
+
+async def test_names_are_sealed_on_the_disk_and_gone_once_they_are_forgotten(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712", address="Ringstrasse")
+        found = await desk.find(**CARD)
+        stored = b"".join(each.read_bytes() for each in (hospitals.folder / "north").rglob("*") if each.is_file())
+        await desk.client.post(f"{NAMES}/forget", json={"patient": did(OTTO)})
+
+        assert (found, await desk.find(**CARD), await desk.find(number="4712")) == (["Otto Weiß"], [], [None])
+        assert [each for each in (b"WEISS", b"Ringstrasse", b"1951-02-09") if each in stored] == []
+        assert await desk.file("kis|4712", OTTO, name=[{"given": ["Berta"]}]) == "known"
+
+
+async def test_only_the_hospitals_clinicians_search_and_each_search_is_noted(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712")
+        refused = [await hospitals.ask(who, "/find", **CARD) for who in (RAY, BEN, TWIN)]
+        incomplete = await hospitals.ask(ANA, "/find", name="Otto Weiss")
+        await hospitals.ask(ANA, "/find", **CARD)
+        await hospitals.ask(ANA, "/find", number="9")
+        every, of_otto = [(await desk.client.get(f"{NAMES}/searches", params=q)).json() for q in ({}, {"number": 4712})]
+
+    assert refused == ["search.not_clinician", "search.not_clinician", "http.not_yours"]
+    assert incomplete == "search.incomplete"
+    assert [(each["actor"], each["number"], len(each["found"])) for each in every["searches"]] == [
+        (did(ANA), "9", 0),
+        (did(ANA), "", 1),
+    ]
+    assert of_otto["searches"] == every["searches"][1:]
+
+
+async def test_a_search_that_cannot_be_noted_shows_nobody(hospitals: Hospitals) -> None:
+    (hospitals.folder / "north" / "logins").touch()
+
+    assert await hospitals.ask(ANA, "/find", **CARD) == "search.not_noted"
+
+
+async def test_who_tries_many_numbers_must_add_the_birth_date(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712")
+    search = hospitals.nodes["north"].patient_search
+    for number in range(NUMBERS_PER_HOUR):
+        await search.find(Query(str(number)), ANA.key)
+
+    with pytest.raises(SearchError) as refusal:
+        await search.find(Query("4712"), ANA.key)
+    (found,), _ = await search.find(Query("4712", birth_date="9.2.51"), ANA.key)
+    assert (refusal.value.code, found.did) == ("search.too_many", OTTO.key)
+
+
+async def test_an_emergency_finds_a_patient_of_another_hospital_and_both_note_it(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712", address="Ring 1")
+        await desk.type("4713", None)
+    at_home = await hospitals.ask(BEN, "/find", "south", **CARD)
+    vague = await hospitals.ask(BEN, "/find", "south", everywhere=True, **CARD | {"name": "Weiss"})
+    found = await hospitals.ask(BEN, "/find", "south", everywhere=True, **CARD)
+
+    otto = {"patient": did(OTTO), "member": "north", "name": "Otto Weiß", "birth_date": "1951-02-09", "exact": True}
+    assert at_home["patients"] == vague["patients"] == []
+    assert found == {"patients": [otto | {"number": None, "address": None}], "unanswered": ["east", "west"]}
+    assert (await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)]))["patients"] == found["patients"]
+    assert [(each.who, each.member, len(each.found)) for each in hospitals.notes("north")] == [
+        (did(BEN), "south", count) for count in (1, 0)
+    ]
+    assert hospitals.notes("south")[0].found == (did(OTTO),)
+
+
+async def test_another_hospital_tells_a_name_only_to_who_treats_the_patient(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712")
+        await desk.type("4713", TWIN, given="Berta")
+
+    async def seen(who: Actor, at: str) -> list[str]:
+        answer = await hospitals.ask(who, "/show", at, patients=[did(OTTO), did(TWIN)])
+        return sorted(each["name"] for each in answer["patients"])
+
+    hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key, RAY.key), purposes=("HRESCH",)))
+    before = await seen(BEN, "south"), await seen(BEN, "north"), await seen(RAY, "north"), await seen(OTTO, "north")
+    hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+    hospitals.chain.do("access.emergency", OpenEmergency(TWIN.key, "OVRER", (), ()), [BEN], "south")
+
+    assert before == ([], [], [], ["Otto Weiß"])
+    assert (await seen(BEN, "south"), hospitals.notes("north")) == (["Berta Weiß", "Otto Weiß"], [])
+    assert await seen(ANA, "north") == await seen(ANA, "north") == ["Berta Weiß", "Otto Weiß"]
+    assert sorted(each.patient for each in hospitals.notes("north")) == sorted([did(OTTO), did(TWIN)])
+
+
+async def test_a_death_is_told_only_to_who_treats_the_patient_until_a_file_takes_it_back(hospitals: Hospitals) -> None:
+    async def deaths_after(**said: Any) -> list[Any]:
+        known = {"name": [{"given": ["Otto"], "family": "Weiß"}], "birthDate": "1951-02-09", **said}
+        query = {"patient": did(OTTO), "number": ["http://north.example/mrn|4712"], "keep": "true"}
+        async with hospitals.desk() as desk:
+            await desk.client.post("/v1/patient-numbers", params=query, json={"people": [known]})
+        answer = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
+        return [(each["member"], each["day"]) for each in answer.get("deaths", [])]
+
+    assert await deaths_after(deceasedBoolean=True) == []
+    hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+
+    assert await deaths_after() == [("north", None)]
+    assert await deaths_after(deceasedDateTime="2024-05-06T03:00:00Z") == [("north", "2024-05-06")]
+    assert await deaths_after(deceasedBoolean=True) == [("north", "2024-05-06")]
+    assert await deaths_after(deceasedBoolean=False) == []
+
+
+async def test_another_hospital_tells_sex_and_its_own_number_only_to_who_treats_the_patient(
+    hospitals: Hospitals,
+) -> None:
+    own, of_state = "http://north.example/mrn|4712", "http://hl7.org/fhir/sid/us-ssn|999-10-8283"
+    async with hospitals.desk() as desk:
+        for who, given, number in ((OTTO, "Otto", own), (TWIN, "Bert", of_state)):
+            known = {"name": [{"given": [given], "family": "Weiß"}], "birthDate": "1951-02-09", "gender": "male"}
+            query = {"patient": did(who), "number": [number], "keep": "true"}
+            await desk.client.post("/v1/patient-numbers", params=query, json={"people": [known]})
+
+    async def seen(patient: Actor, *, details: bool = True) -> tuple[Any, Any]:
+        (found,) = (await hospitals.ask(BEN, "/show", "south", patients=[did(patient)], details=details))["patients"]
+        return found.get("sex"), found["number"]
+
+    await hospitals.ask(BEN, "/find", "south", everywhere=True, **CARD)
+    only_found = await seen(OTTO)
+    for patient in (OTTO, TWIN):
+        hospitals.chain.grant(patient, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+
+    assert only_found == await seen(OTTO, details=False) == (None, None)
+    assert (await seen(OTTO), await seen(TWIN)) == (("male", own), ("male", None))
+
+
+async def test_an_overview_counts_only_readable_records_and_its_summary_takes_the_newest(
+    hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(SUMMARY_COUNTS, "laboratory", 2)
+    made = {}
+    for kind, year in (("laboratory", 2024), ("laboratory", 2025), ("laboratory", 2019), ("note", 2025)):
+        call = RegisterRecord(OTTO.key, kind, (), year, bytes(32), b"pointer")
+        made[kind, year] = typed_id("r", derived_id(hospitals.chain.do("record.register", call, [service("north")]).id))
+    hospitals.chain.grant(OTTO, provision(practitioners=(ANA.key,), purposes=("TREAT",), categories=("laboratory",)))
+
+    async with letting_people_in(
+        services_of(hospitals.nodes["north"], hospitals.chain), hospitals.folder / "s"
+    ) as client:
+        asked = (f"/v1/records?patient={did(OTTO)}&overview={each}" for each in ("counts", "summary", "note"))
+        counts, summary, notes = [(await client.get(each, auth=By(ANA))).json() for each in asked]
+
+    assert counts["kinds"] == [{"category": "laboratory", "count": 3, "waiting": 0}]
+    assert counts["records"] == notes["records"] == []
+    assert [each["record"] for each in summary["records"]] == [made["laboratory", 2025], made["laboratory", 2024]]
+
+
+@pytest.mark.parametrize(("reader", "at"), [(ANA, "north"), (BEN, "south")])
+async def test_a_summary_takes_the_newest_results_of_a_year_also_if_they_were_added_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: Actor, at: str
+) -> None:
+    monkeypatch.setitem(SUMMARY_COUNTS, "laboratory", 4)
+    (tmp_path / "2").mkdir()
+    hospitals, made = Hospitals(tmp_path / "2", version=2), {}
+    hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
+    async with hospitals.desk() as desk:
+        for month in (9, 8, 7, 6, 5, 4, 3, 2):
+            kind = "DiagnosticReport" if month == 5 else "Observation"
+            result = {"resourceType": kind, "code": {"text": "INR"}, "effectiveDateTime": f"2024-0{month}-01"}
+            query = {"patient": did(OTTO), "category": "laboratory", "year": 2024}
+            made[(await desk.client.post("/v1/records", params=query, json=result)).json()["record"]] = month
+    async with letting_people_in(services_of(hospitals.nodes[at], hospitals.chain), tmp_path / "s") as client:
+        summary = await client.get(f"/v1/records?patient={did(OTTO)}&overview=summary", auth=By(reader))
+    hospitals.chain.close()
+
+    assert [made[each["record"]] for each in summary.json()["records"]] == [9, 8, 7, 5]
+
+
+RESOLVED = {"coding": [{"code": "resolved"}]}
+
+
+def stay(status: str, **period: str) -> dict[str, Any]:
+    return {"resourceType": "Encounter", "status": status, "class": {"code": "IMP"}, "period": period}
+
+
+def result(code: str, category: str = "laboratory") -> dict[str, Any]:
+    coded = {"code": {"coding": [{"code": code}]}, "category": [{"coding": [{"code": category}]}]}
+    return {"resourceType": "Observation", "status": "final", **coded}
+
+
+@pytest.mark.parametrize(("reader", "at"), [(ANA, "north"), (BEN, "south")])
+async def test_a_summary_has_old_warnings_and_current_medicines_but_no_bills_or_questionnaires(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: Actor, at: str
+) -> None:
+    for category, most in {"laboratory": 2, "document": 1, "note": 1, "medication": 1, "condition": 1}.items():
+        monkeypatch.setitem(SUMMARY_COUNTS, category, most)
+    (tmp_path / "2").mkdir()
+    hospitals, made = Hospitals(tmp_path / "2", version=2), {}
+    hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
+    records = {
+        "blood group": ("laboratory", 2012, result("882-1")),
+        "critical": ("laboratory", 2015, result("2823-3") | {"interpretation": [{"coding": [{"code": "HH"}]}]}),
+        "warfarin": ("medication", 2019, {"resourceType": "MedicationStatement", "status": "active"}),
+        "old infusion": ("medication", 2023, {"resourceType": "MedicationAdministration", "status": "completed"}),
+        "infusion": ("medication", 2024, {"resourceType": "MedicationAdministration", "status": "completed"}),
+        "epilepsy": ("condition", 2001, {"resourceType": "Condition"}),
+        "cough": ("condition", 2023, {"resourceType": "Condition", "clinicalStatus": RESOLVED}),
+        "cold": ("condition", 2024, {"resourceType": "Condition", "clinicalStatus": RESOLVED}),
+        "old potassium": ("laboratory", 2020, result("2823-3")),
+        "potassium": ("laboratory", 2023, result("2823-3")),
+        "income": ("laboratory", 2024, result("63586-2")),
+        "mood": ("note", 2024, result("1234-5", "survey")),
+        "pregnancy": ("note", 2024, result("82810-3", "survey")),
+        "alert": ("document", 2012, {"resourceType": "Flag", "status": "active", "code": {"text": "MRSA"}}),
+        "visit": ("note", 2020, stay("finished", start="2020", end="2020")),
+        "stay": ("note", 2013, stay("in-progress", start="2013")),
+        "old plan": ("document", 2020, {"resourceType": "CarePlan"}),
+        "plan": ("document", 2023, {"resourceType": "CarePlan"}),
+        "bill": ("document", 2024, {"resourceType": "Claim"}),
+    }
+    async with hospitals.desk() as desk:
+        for name, (category, year, resource) in records.items():
+            query = {"patient": did(OTTO), "category": category, "year": year}
+            dated = resource | {"effectiveDateTime": str(year)} if "category" in resource else resource
+            made[(await desk.client.post("/v1/records", params=query, json=dated)).json()["record"]] = name
+    async with letting_people_in(services_of(hospitals.nodes[at], hospitals.chain), tmp_path / "s") as client:
+        summary = (await client.get(f"/v1/records?patient={did(OTTO)}&overview=summary", auth=By(reader))).json()
+    hospitals.chain.close()
+
+    opened = {made[each["record"]] for each in summary["records"]}
+    newest = {"potassium", "pregnancy", "plan", "infusion", "cold"}
+    assert opened == newest | {"blood group", "critical", "alert", "stay", "warfarin", "epilepsy"}
+    assert [each["paperwork"] for each in summary["kinds"] if "paperwork" in each] == [1, 1, 1]
+
+
+async def test_lists_show_the_hospitals_number_and_not_a_social_security_number(hospitals: Hospitals) -> None:
+    numbers = ["http://hl7.org/fhir/sid/us-ssn|999-10-8283", "http://north.example/mrn|4712"]
+    otto = {"name": [{"given": ["Otto"], "family": "Weiß"}], "birthDate": "1951-02-09"}
+    async with hospitals.desk() as desk:
+        query = {"patient": did(OTTO), "number": numbers, "keep": "true"}
+        await desk.client.post("/v1/patient-numbers", params=query, json={"people": [otto]})
+
+        assert await desk.find("number", **CARD) == numbers[1:]

@@ -1,0 +1,48 @@
+"""A clinician releases a record to its patient by the node's API."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from caretrace.protocol.codec import typed_id
+from caretrace.protocol.record import release_preimage
+from caretrace.protocol.signatures import sign
+from node.hospital.records import access
+from node.hospital.records.uploads import About
+from tests.support.hospitals import content_of
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.served import operating, services_of
+from tests.support.small_ledger import Actor
+
+PIA, CARA = Actor("pia"), Actor("cara")
+
+
+async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_record_still_waits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(access, "RELEASE_TIMEOUT_S", 0.2)
+    chain = LiveChain(tmp_path, version=1)  # Since then, releases are on the ledger.
+    north = MemberNode("north", tmp_path / "north", chain)
+    chain.register(PIA)
+    chain.enrol(CARA, "north")
+    record = (
+        await north.deposits.take(
+            content_of(b"positive"), About(patient=PIA.key, categories=("laboratory",), sensitivities=("TBOO",))
+        )
+    ).record
+    signature = sign(CARA.seed, release_preimage(chain.genesis.chain_id, record))
+    path, body = f"/v1/records/{typed_id('r', record)}/release", msgspec.msgpack.encode((CARA.key, signature))
+
+    async with operating(services_of(north, chain), tmp_path / "n.sock") as client:
+        chain.is_holding = True
+        late = await client.post(path, content=body)
+        (waits_until,) = await north.gatekeeper.waiting.until([record])
+        chain.is_holding = False
+        chain.order_held()
+        again = await client.post(path, content=body)
+    chain.close()
+
+    assert (late.status_code, late.json()["code"]) == (504, "tx.not_committed")
+    assert waits_until is not None
+    assert (again.status_code, again.json()["code"]) == (404, "release.not_waiting")

@@ -1,0 +1,101 @@
+import re
+from pathlib import Path
+
+import httpx
+import pytest
+
+from node.servers.api.web_pages import FOLDER
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.served import services_of
+from tests.support.signing_clients import letting_people_in
+from tests.support.source_tree import files
+
+
+async def answers(chain: LiveChain, north: MemberNode, folder: Path, *paths: str, **more: str) -> list[httpx.Response]:
+    async with letting_people_in(services_of(north, chain), folder / "node.sock") as client:
+        return [await client.get(path, headers=more) for path in paths]
+
+
+async def test_anybody_gets_the_pages_with_a_policy_that_runs_nothing_else(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    first, script, style = await answers(chain, north, tmp_path, "/", "/pages/app.js", "/style.css")
+
+    assert first.text == (FOLDER / "index.html").read_text("utf-8")
+    assert [each.headers["content-type"].partition(";")[0] for each in (script, style)] == [
+        "text/javascript",
+        "text/css",
+    ]
+    for answer in (first, script, style):
+        policy = answer.headers["content-security-policy"]
+        assert "default-src 'none'" in policy
+        assert "unsafe" not in policy
+        assert answer.headers["x-content-type-options"] == "nosniff"
+
+
+async def test_every_file_that_a_page_or_module_names_is_served(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    named = set(re.findall(r'(?:href|src)="(/[^"#]+)', (FOLDER / "index.html").read_text("utf-8")))
+    for path in files(FOLDER):
+        if path.suffix == ".js" and "vendor" not in path.parts:
+            for name in re.findall(r"(?:from |import\(|URL\()'(\.[^']+)'", path.read_text("utf-8")):
+                named.add("/" + (path.parent / name).resolve().relative_to(FOLDER).as_posix())
+
+    found = await answers(chain, north, tmp_path, *sorted(named))
+
+    assert {answer.url.path: answer.status_code for answer in found if answer.status_code != 200} == {}
+
+
+def test_the_first_page_asks_at_once_for_all_modules_that_it_begins_with() -> None:
+    preloaded = re.findall(r'rel="modulepreload" href="/([^"]+)', (FOLDER / "index.html").read_text("utf-8"))
+    found = {FOLDER / "pages" / "app.js"}
+    while new := {imported for path in found for imported in imports(path)} - found:
+        found |= new
+
+    assert sorted(preloaded) == sorted(path.relative_to(FOLDER).as_posix() for path in found if path.name != "app.js")
+
+
+def imports(module: Path) -> set[Path]:
+    named = re.findall(r"^import .* from '([^']+)'", module.read_text("utf-8"), re.MULTILINE)
+    return {(module.parent / name).resolve() for name in named}
+
+
+async def test_nothing_beside_the_pages_is_served(chain: LiveChain, north: MemberNode, tmp_path: Path) -> None:
+    others = ("/package.json", "/vendor/README.md", "/../config.toml", "/pages/%2e%2e/%2e%2e/__init__.py", "/pages/")
+
+    found = await answers(chain, north, tmp_path, *others)
+
+    assert {answer.status_code for answer in found} == {401}
+
+
+async def test_a_browser_that_has_a_file_is_not_sent_it_again(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    (first,) = await answers(chain, north, tmp_path, "/style.css")
+
+    (again,) = await answers(chain, north, tmp_path, "/style.css", **{"if-none-match": first.headers["etag"]})
+
+    assert (again.status_code, again.content) == (304, b"")
+
+
+@pytest.mark.parametrize("path", ["/v1/genesis", "/v1/epochs", "/v1/hospitals"])
+async def test_a_page_can_verify_receipts_before_it_has_a_key(
+    chain: LiveChain, north: MemberNode, tmp_path: Path, path: str
+) -> None:
+    (found,) = await answers(chain, north, tmp_path, path)
+
+    assert found.status_code == 200
+
+
+async def test_hospitals_are_told_by_the_names_that_they_give_themselves(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    await north.staff.change("North Hospital", "privacy@north.example", {})
+
+    (found,) = await answers(chain, north, tmp_path, "/v1/hospitals")
+
+    assert (found.json()["member"], found.json()["service_key"]) == ("north", north.custodian.service_key.hex())
+    named = {"member": "north", "name": "North Hospital", "ask": "privacy@north.example"}
+    assert named in found.json()["hospitals"]
+    assert {"member": "south", "name": None, "ask": None} in found.json()["hospitals"]

@@ -1,0 +1,508 @@
+"""Calls every declared route of node, token socket and gateway as every kind of caller, and looks for planted data.
+It also asks each route for a topic that the patient hides from a delegate.
+
+A new route is tested without a change here. If it needs a body before it reveals anything, add that to ``bodies``.
+"""
+
+import json
+import re
+from base64 import b64encode
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Any
+from unittest.mock import MagicMock
+
+import httpx
+import pytest
+
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.protocol.access import AccessServed, ReadsServed
+from caretrace.protocol.codec import parse_typed_id, typed_id
+from caretrace.protocol.consent import ChangeCareTeam, Exclude
+from caretrace.protocol.emergency import OpenEmergency, SealedWords
+from caretrace.protocol.erasure_certificate import HOLDERS
+from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, EnrolPractitioner, RevokePractitioner
+from caretrace.protocol.record import RequestCorrection
+from caretrace.protocol.study import RegisterStudy, SetResearchRule, StudyTerms, WithdrawFromStudy
+from caretrace.protocol.transaction import derived_id
+from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
+from node.hospital.records.uploads import About
+from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
+from node.servers.api.authorization import researcher_of_study
+from node.servers.api.routes import Reveals, Route, routes_of
+from node.servers.gateway.app import Gateway, interactions
+from node.servers.token_socket.routes import OWN_ROUTES
+from testnet.openid_provider import OFFICES, PAGES_CLIENT, OpenIdProvider
+from tests.support.cohorts import HMB, PROTOCOL, rule
+from tests.support.fhir_gateways import PIA, Hospital, gateway_of, observation
+from tests.support.hospitals import content_of
+from tests.support.live_node import LiveChain, MemberNode
+from tests.support.logged_in import ADMISSIONS, AUDIT, FHIR, LABORATORY, URL, bearer
+from tests.support.provisions import provision
+from tests.support.served import asking, services_of
+from tests.support.signing_clients import URL as PEOPLES_URL
+from tests.support.signing_clients import By
+from tests.support.small_ledger import Actor, service
+
+DID, NUMBER = encode_did(PIA.key), "urn:oid:2.999.1|N-880011"
+CONTENT, FAMILY, STREET = "planted-in-the-record", "Quasten", "Zaunweg"
+BEN, RITA, OTTO, UMA, PAT = map(Actor, ("ben", "rita", "otto", "uma", "pat"))
+EVERYTHING = "openid fhirUser user/*.cruds"
+CARA, DORA, GUS, REN = map(Actor, ("cara", "dora", "gus", "ren"))
+DELEGATED_SCOPES = ("care-team", "consent", "read")
+_KEY = re.compile(r'"(sealed_key|key|a-\w+)":"[0-9a-f]{64}')
+_logins = count()
+
+
+@dataclass
+class Caller:
+    """``headers`` logs in again for each request. ``opens`` says which declarations may admit them."""
+
+    name: str
+    opens: Callable[[Route], object] = lambda _: False
+    headers: Callable[[], dict[str, str]] = dict
+    signer: Actor | None = None
+    office: str = ""
+    is_unconcerned: bool = False
+
+
+@dataclass
+class Result:
+    faults: list[str] = field(default_factory=list)
+    traced: set[str] = field(default_factory=set)
+    """The routes that have revealed something, and left their trace."""
+
+
+class Clinic:
+    """North, with one patient, one record, and people who have or had a right to them."""
+
+    def __init__(self, node: MemberNode, chain: LiveChain, hospital: Hospital, socket: httpx.AsyncClient) -> None:
+        self.node, self.chain, self.hospital, self.socket = node, chain, hospital, socket
+        self.ids = {"patient": DID, "did": DID, "number": NUMBER}
+        self._served = self._counted = 0
+
+    def do(self, method: str, call: Any, *signers: Actor) -> bytes:
+        outcome = self.chain.do(method, call, list(signers), "north")
+        assert outcome.code == "ok", outcome
+        return outcome.id
+
+    def login(self, user: str, office: str = "", **claims: Any) -> Callable[[], dict[str, str]]:
+        def headers() -> dict[str, str]:
+            # The gate notes a repeated look once, so each request of an office comes from another person.
+            own = {"sub": f"{user}-{next(_logins)}"} if user in ("eva", "ruth") else {}
+            said = {"client_id": PAGES_CLIENT, "scope": EVERYTHING, **own, **claims}
+            return bearer(self.hospital.provider.token(user, FHIR, **said)) | {"caretrace-office": office}
+
+        return headers
+
+    async def post(self, headers: Callable[[], dict[str, str]], path: str, body: Any = None) -> Any:
+        answer = await self.socket.post(path, json=body, headers=headers())
+        assert answer.is_success, answer.text
+        return answer.json()
+
+    async def plant(self) -> None:
+        chain, ids, ito = self.chain, self.ids, self.login("ito")
+        ids["id"] = await self.hospital.create_patient(NUMBER.partition("|")[2])
+        result = observation(ids["id"], code={"text": CONTENT})
+        ids["record"] = (await self.hospital.ask(LABORATORY, "POST", "/Observation", 201, json=result))["id"]
+        named = {"number": NUMBER, "given": "Wilma", "family": FAMILY, "birth_date": "1961-04-03", "address": STREET}
+        await self.post(self.login("eva", "desk"), "/v1/patient-names", named)
+        ids["consent"] = typed_id("c", chain.grant(PIA, provision(members=("north",), purposes=("TREAT",))))
+        ids["access"] = (await self.post(ito, "/permits", {"records": [ids["record"]]}))["permits"][0]["access"]
+        ids["case"] = (await self.post(ito, "/emergencies", self.bodies["POST /emergencies"]))["case"]
+        chain.register(PAT)
+        chain.register(UMA)
+        for who in (BEN, RITA):
+            chain.enrol(who, "north")
+        team = self.do("consent.change_care_team", ChangeCareTeam(None, (BEN.key, RITA.key), ()), PIA)
+        ids |= {"team": typed_id("t", derived_id(team)), "tx_id": team.hex(), "practitioner": encode_did(BEN.key)}
+        self.permits = {
+            who.name: typed_id("a", chain.request(who, parse_typed_id("r", ids["record"]), "north"))
+            for who in (BEN, RITA)
+        }
+        chain.enrol(REN, "south", "researcher")
+        period = {"start_s": chain.time_s, "end_s": chain.time_s + 3600}
+        terms = StudyTerms(
+            permission=HMB, diseases=(), modifiers=(), categories=("laboratory",), protocol=PROTOCOL, **period
+        )
+        ids["study"] = typed_id(
+            "s", derived_id(chain.do("study.register", RegisterStudy(None, terms), [REN], "south").id)
+        )
+        ending = EnrolPractitioner(OTTO.sealing_key, "physician", 0, chain.time_s + 2)
+        self.do("identity.enrol_practitioner", ending, OTTO, service("north"))
+        self.do("identity.delegate", Delegate(UMA.key, ("read", "consent"), chain.time_s + 3600), PIA)
+        self.do("identity.end_delegation", EndDelegation(PIA.key, UMA.key), PIA)
+        for revoked in (RITA.key, parse_did((await self.post(self.login("ana"), "/enrolment"))["did"])):
+            self.do("identity.revoke_practitioner", RevokePractitioner(revoked), service("north"))
+        self.programs = {name: bearer(await self.hospital.token(name)) for name in (LABORATORY, AUDIT, ADMISSIONS)}
+
+    @property
+    def bodies(self) -> dict[str, Any]:
+        records = {"records": [self.ids["record"]]}
+        reader = {"accounts": [f"{self.ids.get('practitioner')}@{OWN_SOURCE}"]}
+        return {
+            "POST /permits": records,
+            "POST /readings": records,
+            "POST /keys": {"accesses": [self.ids.get("access")]},
+            "POST /candidates": {"patient": DID, "kind": "Observation"},
+            "POST /emergencies": {"patient": DID, "reason": "OVRER", "words": "found unconscious"},
+            "POST /v1/patient-names": {"number": NUMBER},
+            "POST /v1/patient-names/find": {"number": NUMBER},
+            "POST /v1/patient-names/show": {"patients": [DID]},
+            "POST /v1/patient-numbers/check": {"people": [{"resourceType": "Patient", "address": [{"text": "Far"}]}]},
+            "POST /v1/studies/{study}/export": {"member": "north", "step": "part", "nonce": "0" * 32},
+            "POST /v1/officer/patients": {"text": FAMILY},
+            "POST /v1/officer/complaint": {"number": "B-1", "patient": DID},
+            "POST /v1/officer/person": reader,
+            "POST /v1/officer/breach": reader | {"noticed_ms": self.chain.time_ms},
+        }
+
+    def requests(self, route: Route, caller: Caller) -> Iterator[dict[str, Any]]:
+        """Yield the ways to ask a route about the patient."""
+        known = self.ids | {"type": "Observation", "version": "1", "access": self.permits.get(caller.name)}
+        known["access"] = known["access"] or self.ids["access"]
+        if "/Patient/" not in route.path:
+            known["id"] = self.ids["record"]
+        path = route.path.replace(":path}", "}").format_map(_OrOne(known))
+        queries = [{"patient": DID}, {"patient:identifier": DID} if "/fhir" in path else {"number": NUMBER}, {}]
+        if route.path.startswith("/fhir") and "{id}" in route.path:
+            queries = [{}]
+        is_search = route.method == "GET" and "{" not in route.path.replace("{type}", "")
+        for query in queries if is_search and caller.opens(route) else queries[:1]:
+            yield {"method": route.method, "url": path, "params": query, "json": self.bodies.get(route.name)}
+
+    def traces(self) -> tuple[int, int, int]:
+        """Count the reads and the looks of offices in the patient's list, and the notes of searches."""
+        ledger, search = self.chain.kept, self.node.patient_search
+        places = ledger.trail(PIA.key, from_height=self._counted + 1, limit=10_000)
+        events = [event for place in places for event in ledger.outcome(*place).events]
+        self._served += sum(isinstance(each, AccessServed | ReadsServed) for each in events)
+        self._counted = ledger.head.header.height
+        sources = [each.line.source for each in self.node.own_log.lines_of([DID], limit=10_000).lines]
+        reads = self._served + sources.count(OWN_SOURCE)
+        notes = search.notes._folder.glob("*")
+        return reads, sources.count(OFFICES_SOURCE), sum(each.stat().st_size for each in notes)
+
+    async def sweep(self, client: httpx.AsyncClient, routes: list[Route], callers: list[Caller]) -> Result:
+        result = Result()
+        for caller in callers:
+            for route in routes:
+                for request in self.requests(route, caller):
+                    before = self.traces() if caller.opens(route) else None
+                    auth = By(caller.signer) if caller.signer else None
+                    answer = await client.request(**request, headers=caller.headers(), auth=auth)
+                    faults = self.judge(route, caller, json.dumps(request), answer, before, result.traced)
+                    result.faults += [f"{caller.name}: {route.name}: {each}" for each in faults]
+        return result
+
+    def judge(
+        self, route: Route, caller: Caller, asked: str, answer: httpx.Response, before: Any, traced: set[str]
+    ) -> Iterator[str]:
+        text = answer.text.replace("%3A", ":").replace("%7C", "|")
+        of_patient = [DID, NUMBER, FAMILY, STREET, *(self.ids[name] for name in ("record", "consent", "case", "team"))]
+        shown = [each for each in of_patient if each in text and each not in asked]
+        encoded = (b64encode(f"{'  '[:n]}{CONTENT}".encode())[4:-4].decode() for n in range(3))
+        has_content = any(each in text for each in (CONTENT, *encoded)) or _KEY.search(text)
+        if answer.status_code == 500:
+            yield f"fails: {text}"
+        if not (route.anybody or caller.opens(route) or answer.status_code in (401, 403)):
+            yield f"is not refused: {answer.status_code}"
+        if (shown or has_content) and (before is None or caller.is_unconcerned or not route.reveals.noted_as):
+            yield f"reveals {shown or 'the content'}"
+        elif has_content and route.reveals is not Reveals.CONTENT:
+            yield "reveals the content, and does not declare that"
+        elif shown or has_content:
+            reads, looks, searches = (now > then for now, then in zip(self.traces(), before, strict=True))
+            needed = {"line in the trail": reads} if has_content else {}
+            needed |= {"line in the patient's list": looks} if caller.office else {}
+            needed |= {"note": looks or searches} if STREET in shown else {}
+            yield from (f"leaves no {what}" for what, exists in needed.items() if not exists)
+            traced |= {route.name} if needed else set()
+
+    def token_holders(self) -> list[Caller]:
+        def as_person(route: Route) -> object:
+            return route.tokens or route.staff or (route.people and (route.method == "GET" or route.with_login))
+
+        return [
+            Caller("no token", lambda route: route.certified),
+            Caller("invented token", headers=lambda: bearer("e30.e30.e30")),
+            Caller(
+                "expired token", headers=self.login("ito", exp=self.chain.time_s - 600, iat=self.chain.time_s - 900)
+            ),
+            Caller("patient's token", headers=self.login("pat")),
+            Caller("revoked nurse", headers=self.login("ana")),
+            Caller("revoked nurse at the desk", headers=self.login("ana", "desk")),
+            Caller("no role", lambda route: route.tokens, self.login("kai"), is_unconcerned=True),
+            Caller("physician", as_person, self.login("ito")),
+            *(
+                Caller(name, lambda route: route.tokens or route.programs, headers.copy)
+                for name, headers in self.programs.items()
+            ),
+        ]
+
+    def office_holders(self) -> list[Caller]:
+        return [
+            Caller("desk", lambda route: "desk" in route.offices, self.login("eva", "desk"), office="desk"),
+            Caller(
+                "officer", lambda route: "officer" in route.offices, self.login("ruth", "officer"), office="officer"
+            ),
+            Caller("clerk as an officer", headers=self.login("eva", "officer")),
+            Caller("clerk's app", headers=self.login("eva", "desk", client_id="ehr")),
+        ]
+
+
+class _OrOne(dict[str, Any]):
+    def __missing__(self, _: str) -> str:
+        return "1"
+
+
+@pytest.fixture
+async def clinic(
+    nodes: dict[str, MemberNode], chain: LiveChain, provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Clinic]:
+    async def caught_up() -> int:
+        return 1
+
+    monkeypatch.setattr("tests.support.served.no_catching_up", caught_up)
+    node, settings = nodes["north"], {"client_id": PAGES_CLIENT, "offices": OFFICES | {"Pflege": "desk"}}
+    provider.now_s = lambda: chain.wall_ms() / 1000
+    async with (
+        gateway_of(node, chain, provider, node.folder, **settings) as hospital,
+        asking(node.folder / "gateway.sock") as socket,
+    ):
+        clinic = Clinic(node, chain, hospital, socket)
+        await clinic.plant()
+        yield clinic
+
+
+@asynccontextmanager
+async def over_the_network(clinic: Clinic) -> AsyncIterator[httpx.AsyncClient]:
+    # The chain's clock has run ahead with its blocks. People sign by this machine's, after the node has started.
+    now_ms, clinic.chain.time_ms = clinic.chain.time_ms, 0
+    app = create_app(services_of(clinic.node, clinic.chain), PEOPLES_URL)
+    clinic.chain.time_ms = now_ms
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url=PEOPLES_URL) as client:
+        yield client
+
+
+async def test_no_token_gets_planted_data_from_the_node_without_its_right_and_its_trace(clinic: Clinic) -> None:
+    result = await clinic.sweep(clinic.socket, [*OWN_ROUTES, *declared_routes()], clinic.token_holders())
+
+    assert result.faults == []
+    assert result.traced == {"POST /keys", "POST /readings", "POST /v1/patient-names/find"}
+    assert clinic.node.patient_search.names.by_did(PIA.key).person.name == f"Wilma {FAMILY}"
+
+
+async def test_each_look_of_an_office_is_in_the_patients_list(clinic: Clinic) -> None:
+    await clinic.post(clinic.login("ito"), "/readings", clinic.bodies["POST /readings"])
+    async with over_the_network(clinic) as client:
+        assert (await client.post(f"/v1/accesses/{clinic.permits['ben']}/key", auth=By(BEN))).is_success
+
+    result = await clinic.sweep(clinic.socket, [*OWN_ROUTES, *declared_routes()], clinic.office_holders())
+
+    assert result.faults == []
+    assert result.traced >= {
+        *("POST /v1/patient-names", "POST /v1/patient-names/find", "POST /v1/patient-names/show"),
+        *("GET /v1/audit/patients/{did}", "GET /v1/audit/network", "GET /v1/cases", "GET /v1/accesses"),
+        *("GET /v1/officer/looks", "POST /v1/officer/patients", "POST /v1/officer/person", "POST /v1/officer/breach"),
+    }
+
+
+async def test_no_signer_gets_planted_data_without_their_right_and_its_trace(clinic: Clinic) -> None:
+    def by_rule(route: Route) -> object:
+        return route.people not in (None, researcher_of_study)
+
+    callers = [
+        Caller("no signature"),
+        Caller("unknown key", signer=Actor("nobody")),
+        Caller("rita", signer=RITA),  # She is revoked, and still has a permit.
+        Caller("ended enrolment", signer=OTTO),
+        Caller("ended delegate", by_rule, signer=UMA, is_unconcerned=True),
+        Caller("another patient", by_rule, signer=PAT, is_unconcerned=True),
+        Caller("researcher of a study without her", lambda route: route.people, signer=REN, is_unconcerned=True),
+        Caller("ben", by_rule, signer=BEN),
+        Caller("the patient", by_rule, signer=PIA),
+    ]
+    # The id of a transaction is a secret. People who were given one can get its outcome.
+    clinic.ids["tx_id"] = "1"
+    async with over_the_network(clinic) as client:
+        result = await clinic.sweep(client, declared_routes(), callers)
+
+    assert result.faults == []
+    assert result.traced == {"POST /v1/accesses/{access}/key", "POST /v1/patient-names/find"}
+
+
+@dataclass
+class Secret:
+    """What the patient hides from relatives: the ``ids`` to ask for, and the ``words`` that no answer may have."""
+
+    ids: dict[str, str]
+    words: list[str]
+    transactions: list[str]
+
+
+async def hide_a_topic(clinic: Clinic, *relatives: Actor, category: str = "genetics") -> Secret:
+    """Add a record about HIV, with a reader, a correction and a study. Then hide the topic from the relatives."""
+    chain, node = clinic.chain, clinic.node
+    about = About(patient=PIA.key, categories=(category,), sensitivities=("HIV",))
+    record = (await node.deposits.take(content_of(b"made up"), about)).record
+    tag = (await node.labels.for_rule(PIA.key, "HIV")).tag
+    chain.enrol(CARA, "north")
+    granted = provision(practitioners=(CARA.key,), purposes=("TREAT",), tags=(tag,))
+    ids = {"record": typed_id("r", record), "consent": typed_id("c", chain.grant(PIA, granted))}
+    ids |= {"access": typed_id("a", chain.request(CARA, record, "north")), "key": HOLDERS.key(record).hex()}
+    async with over_the_network(clinic) as client:
+        assert (await client.post(f"/v1/accesses/{ids['access']}/key", auth=By(CARA))).is_success
+    clinic.do("record.request_correction", RequestCorrection(record, (SealedWords(bytes(32), bytes(560)),)), PIA)
+    rules = [
+        clinic.do("consent.set_research_rule", SetResearchRule(rule(HMB)), PIA),
+        clinic.do("study.withdraw", WithdrawFromStudy(parse_typed_id("s", clinic.ids["study"])), PIA),
+    ]
+    for each in relatives:
+        rules += [
+            clinic.do("consent.exclude", Exclude(provision("deny", practitioners=(each.key,), tags=(tag,)), False), PIA)
+        ]
+    rules += [chain.kept.outcome(*place).id for place in chain.kept.trail(record, limit=100)]
+    ids |= {"text": ids["record"][:8], "reader": encode_did(relatives[0].key)}
+    transactions = [each.hex() for each in rules]
+    words = ["HIV", category, tag.hex(), record.hex(), ids["record"], ids["access"], *transactions]
+    return Secret(ids, words, transactions)
+
+
+async def told_of(secret: Secret, clinic: Clinic, client: httpx.AsyncClient, who: Actor) -> set[str]:
+    """Return the routes that tell somebody the secret, or answer their question about a hidden thing."""
+    told, check = set(), {"requester": encode_did(CARA.key), "record": secret.ids["record"], "purpose": "TREAT"}
+    more = {"sensitivity": "HIV", "kind": "grant", "member": "north", "log": "1", "line": "1"}
+    for route in (each for each in declared_routes() if each.people and each not in DOCUMENTATION):
+        hidden = [
+            secret.ids | {"tx_id": each} for each in secret.transactions[: None if "{tx_id}" in route.path else 1]
+        ]
+        for ids in (clinic.ids, *hidden):
+            path = route.path.replace(":path}", "}").format_map(_OrOne(clinic.ids | ids))
+            query = {"patient:identifier": DID} if route.path.startswith("/fhir") else {"patient": DID} | more
+            body = check | {"as": DID} if route.path == "/v1/consents/check" else clinic.bodies.get(route.name)
+            answer = await client.request(route.method, path, params=query, json=body, auth=By(who))
+            assert answer.status_code != 500, (route.name, answer.text)
+            text, asked = f"{answer.text} {answer.content.hex()}", f"{path} {body}"
+            is_about_it = ids is not clinic.ids and re.search(r"\{(record|access|key|tx_id)\}", route.path)
+            is_telling = is_about_it or route.name in _TELLING or (route.reveals is Reveals.RESEARCH and DID in path)
+            if any(each in text and each not in asked for each in secret.words) or (is_telling and answer.is_success):
+                told.add(route.name)
+    return told
+
+
+_TELLING = (
+    "GET /v1/labels",
+    "POST /v1/consents/check",
+    "GET /v1/audit/patients/{did}/proof",
+    "GET /v1/audit/patients/{did}/log",
+)
+"""Their answers tell of a hidden topic without naming it."""
+
+
+async def test_no_route_tells_an_excluded_delegate_or_guardian_what_it_tells_the_patient(clinic: Clinic) -> None:
+    until_s = clinic.chain.time_s + 3600
+    for each in (DORA, GUS):
+        clinic.chain.register(each)
+    clinic.do("identity.delegate", Delegate(DORA.key, DELEGATED_SCOPES, until_s), PIA)
+    guardian = AppointGuardian(PIA.key, GUS.key, DELEGATED_SCOPES, until_s)
+    clinic.do("identity.appoint_guardian", guardian, service("south"), service("north"))
+    secret = await hide_a_topic(clinic, DORA, GUS)
+
+    async with over_the_network(clinic) as client:
+        hers, *theirs = [await told_of(secret, clinic, client, who) for who in (PIA, DORA, GUS)]
+        visible = (await client.get(f"/v1/records/{clinic.ids['record']}", auth=By(DORA))).json()
+        receipt = await client.get(f"/v1/transactions/{visible['transaction']}/receipt", auth=By(DORA))
+
+    assert theirs == [set(), set()]
+    assert receipt.is_success
+    assert hers >= {
+        *_TELLING,
+        *("GET /v1/records", "GET /v1/corrections", "GET /v1/consents", "GET /fhir/Consent", "GET /fhir/AuditEvent"),
+        *(f"GET /v1/records/{{record}}{each}" for each in ("", "/erasure", "/correction")),
+        *("GET /v1/accesses", "GET /v1/accesses/{access}", "GET /v1/looks", "GET /v1/audit/patients/{did}"),
+        *("GET /v1/resolve/{text}", "GET /v1/state/{key}", "GET /v1/transactions/{tx_id}/receipt"),
+        *("GET /v1/research/{did}", "GET /v1/studies/{study}/participants/{did}"),
+    }
+
+
+async def test_an_excluded_delegate_cannot_ask_for_tags_or_try_a_rule(clinic: Clinic) -> None:
+    clinic.do("identity.delegate", Delegate(PAT.key, DELEGATED_SCOPES, clinic.chain.time_s + 3600), PIA)
+    await hide_a_topic(clinic, PAT)
+
+    async with over_the_network(clinic) as client:
+        for path in ("/v1/label-rules", "/v1/consents/try"):
+            answer = await client.post(path, params={"patient": DID, "kind": "grant"}, content=b"1", auth=By(PAT))
+            assert answer.json()["code"] == "delegation.withheld", path
+
+
+async def test_an_excluded_relative_who_is_a_physician_finds_the_record_in_an_emergency(clinic: Clinic) -> None:
+    clinic.do("identity.delegate", Delegate(BEN.key, DELEGATED_SCOPES, clinic.chain.time_s + 3600), PIA)
+    path = f"/v1/records/{(await hide_a_topic(clinic, BEN, category='note')).ids['record']}"
+
+    async with over_the_network(clinic) as client:
+        before = await client.get(path, auth=By(BEN))
+        words = (SealedWords(bytes(32), bytes(560)),)
+        clinic.do("access.emergency", OpenEmergency(PIA.key, "OVRER", ("note",), words), BEN)
+        during = await client.get(path, auth=By(BEN))
+        receipt = await client.get(f"/v1/transactions/{during.json()['transaction']}/receipt", auth=By(BEN))
+
+    assert [each.status_code for each in (before, during, receipt)] == [403, 200, 200]
+
+
+def gateways_routes() -> list[Route]:
+    return [*(each for each, _ in routes_of(Gateway)), *interactions(MagicMock(), MagicMock())]
+
+
+async def test_no_token_gets_planted_data_from_the_gateway_without_its_right_and_its_trace(clinic: Clinic) -> None:
+    clinic.hospital.client.base_url = URL
+    requests = clinic.requests
+
+    def as_fhir(route: Route, caller: Caller) -> Iterator[dict[str, Any]]:
+        by_number = {"identifier": NUMBER} if route.name == "GET /fhir/Patient" else None
+        return (each | {"params": by_number or each["params"]} for each in requests(route, caller))
+
+    clinic.requests = as_fhir
+    result = await clinic.sweep(clinic.hospital.client, gateways_routes(), clinic.token_holders())
+
+    assert result.faults == []
+    assert result.traced >= {"GET /fhir/{type}", "GET /fhir/{type}/{id}", "GET /fhir/Binary/{id}"}
+
+
+@pytest.mark.parametrize(
+    ("broken", "caller", "fault"),
+    [
+        (
+            "node.servers.api.staff_access_events.OfficeLooks.note",
+            "desk",
+            "POST /v1/patient-names: leaves no line in the patient's",
+        ),
+        ("node.hospital.sso.people.People.require_not_revoked", "revoked nurse", "GET /v1/patient-numbers: reveals"),
+        (
+            "node.servers.token_socket.authentication.TokenEntrance._require_permitted",
+            "clerk's app",
+            "POST /v1/patient-names: is not refused",
+        ),
+        (
+            "node.hospital.people.patient_index.PatientSearch._note",
+            "physician",
+            "POST /v1/patient-names/find: leaves no note",
+        ),
+    ],
+)
+async def test_the_sweep_finds_a_broken_gate(
+    clinic: Clinic, monkeypatch: pytest.MonkeyPatch, broken: str, caller: str, fault: str
+) -> None:
+    async def nothing(*_: object, **__: object) -> None:
+        pass
+
+    monkeypatch.setattr(broken, nothing)
+    callers = [each for each in (*clinic.token_holders(), *clinic.office_holders()) if each.name == caller]
+
+    result = await clinic.sweep(
+        clinic.socket, [each for each in declared_routes() if "/patient-n" in each.path], callers
+    )
+
+    assert any(each.startswith(f"{caller}: {fault}") for each in result.faults), result.faults

@@ -1,0 +1,85 @@
+"""A search leaves out in silence only what is not permitted or erased. Every other record that it lacks is a gap."""
+
+import httpx
+import pytest
+from msgspec.structs import replace
+
+from caretrace.protocol.ids import IdKind
+from node.hospital.member.custodian import WithheldError
+from node.hospital.records.access import Gatekeeper
+from node.servers.api.app import create_app
+from node.servers.api.responses import ProblemError
+from node.servers.gateway.incomplete import GAP_EXTENSION, is_left_out
+from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, result, store
+from tests.support.council import vote_out
+from tests.support.fhir_gateways import DID, PIA
+from tests.support.served import services_of
+
+ALLERGY = {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": {"text": "Cefazolin"}}
+
+
+async def search(hospital, kind):
+    """The ids of the matches, and each gap with its code."""
+    bundle = await hospital.ask("ito", "GET", f"/{kind}?patient={DID['value']}")
+    found, gaps = [each["resource"] for each in bundle.get("entry", ())], []
+    for issue in (issue for each in found for issue in each.get("issue", ())):
+        (extension,) = issue["extension"]
+        assert (issue["code"], extension["url"], "total" in bundle) == ("incomplete", GAP_EXTENSION, False)
+        parts = {each.pop("url"): each.popitem()[1] for each in extension["extension"]}
+        gaps.append(parts | {"code": issue["details"]["coding"][0]["code"]})
+    return [each["id"] for each in found if "issue" not in each], gaps
+
+
+@pytest.mark.parametrize("was_searched", [False, True])
+async def test_a_lost_record_makes_a_search_incomplete_and_is_named(north, south, chain, nodes, was_searched):
+    allergy, kept, lost = await store(north, ALLERGY, result(1, "2025-01-01"), result(2, "2025-01-02"))
+    chain.grant(PIA, OF_SOUTH)
+    if was_searched:
+        await search(south, "Observation")
+    for record in (allergy, lost):
+        nodes["north"].data_keys.destroy(IdKind.RECORD.parse(record))
+    gap = {"member": "north", "cause": "lost", "code": "record.not_held"}
+
+    assert await search(south, "AllergyIntolerance") == ([], [gap | {"type": "AllergyIntolerance", "record": allergy}])
+    found, (of_results,) = await search(south, "Observation")
+    assert (found, of_results["cause"]) == ([kept], "lost")
+
+
+async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, chain, nodes, monkeypatch):
+    kept, refused = await store(north, result(1, "2025-01-01"), result(2, "2025-01-02"))
+    chain.grant(PIA, OF_SOUTH)
+    permitted = Gatekeeper._permitted
+
+    def refuse(*arguments, **options):
+        held = permitted(*arguments, **options)
+        if IdKind.RECORD.id(held.access.record) == refused:
+            raise WithheldError("record.of_the_future", "a later release refuses it")
+        return held
+
+    monkeypatch.setattr(Gatekeeper, "_permitted", refuse)
+
+    found, (gap,) = await search(south, "Observation")
+    assert (found, gap["cause"], gap["code"], gap["record"]) == ([kept], "unknown", "record.of_the_future", refused)
+
+
+async def test_permitted_records_of_a_hospital_that_has_left_the_network_are_a_gap(north, south, chain, nodes):
+    allergy, other = await store(north, ALLERGY, result(1, "2025-01-01"))
+    chain.grant(PIA, replace(OF_SOUTH, categories=("allergy",)))
+    vote_out(chain, "north")
+    gap = {"member": "north", "cause": "left", "type": "AllergyIntolerance", "record": allergy, "code": "source.left"}
+
+    assert (await search(south, "AllergyIntolerance"), await search(south, "Observation")) == (([], [gap]), ([], []))
+    transport = httpx.ASGITransport(create_app(services_of(nodes["south"], chain)))
+    async with httpx.AsyncClient(transport=transport, base_url="http://node") as operator:
+        overview = await operator.get("/v1/records", params={"patient": DID["value"], "overview": "counts"})
+    assert [(each["cause"], {*each["records"]}) for each in overview.json()["incomplete"]] == [
+        ("left", {allergy, other})
+    ]
+
+
+def test_only_what_is_not_permitted_or_erased_is_left_out_whatever_the_status():
+    statuses = {"consent.denied": 403, "record.erased": 410, "access.not_served": 403, "access.not_found": 404}
+
+    silent = [code for code, status in statuses.items() if is_left_out(ProblemError(status, code, ""))]
+
+    assert silent == ["consent.denied", "record.erased"]
