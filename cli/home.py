@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 # A process is known by the lock on its pid file.
 
 
-_LOOK_S = 0.05
+_POLL_S = 0.05
 
 
 def running_pid(home: Home) -> int | None:
@@ -63,20 +63,25 @@ def start_holding(
     This process takes the lock, and passes it on as standard input. So the new process can be found from its first
     moment.
     """
-    # Imported late: every command loads this module, and few start a process.
-    import subprocess
-
     with os.fdopen(os.open(pid_file, os.O_RDWR | os.O_CREAT, 0o600), "r+b", buffering=0) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return None
         lock.truncate(0)
-        process = subprocess.Popen(
-            command, stdin=lock, stdout=output, stderr=output, start_new_session=True, cwd=folder
-        )
+        process = spawn_detached(command, lock, output, folder)
         lock.write(f"{process.pid}\n".encode())
         return process
+
+
+def spawn_detached(
+    command: Sequence[str], stdin: BinaryIO, output: BinaryIO, folder: Path
+) -> "subprocess.Popen[bytes]":
+    """Start a process in its own session. Nodes and gateways start here, so tests can fork them instead."""
+    # Imported late: every command loads this module, and few start a process.
+    import subprocess
+
+    return subprocess.Popen(command, stdin=stdin, stdout=output, stderr=output, start_new_session=True, cwd=folder)
 
 
 def end_holder(pid_file: Path, patience_s: float = 10.0) -> None:
@@ -90,7 +95,7 @@ def end_holder(pid_file: Path, patience_s: float = 10.0) -> None:
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
         while pid_holding(pid_file) and time.monotonic() < deadline:
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
 
 # --- The home's owner -------------------------------------------------------------------------------------------------
@@ -384,7 +389,7 @@ def load_appointed(home: Home) -> dict[str, bytes] | None:
 def appoint(home: Home, fresh: KeyFile) -> None:
     """Replace the node's keys by those that the ledger has appointed; after a crash, call it again.
 
-    The new keys are noted first, because a node only starts with the noted keys.
+    The new keys are recorded first, because a node only starts with the recorded keys.
     """
     keys = note_appointed(home, fresh.public)
     with as_owner(home.path):
@@ -396,7 +401,7 @@ def appoint(home: Home, fresh: KeyFile) -> None:
 
 
 def note_appointed(home: Home, public: Mapping[str, bytes]) -> dict[str, str]:
-    """Note the keys with which the node may start from now on; returns them in hexadecimal digits."""
+    """Record the keys with which the node may start from now on; returns them in hexadecimal digits."""
     keys = {name: key.hex() for name, key in public.items()}
     noted = _Appointment("caretrace.appointed/1", **keys)
     with as_owner(home.path):

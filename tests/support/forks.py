@@ -29,7 +29,7 @@ from typing import IO, Any, NoReturn
 
 OUR_PROGRAM = [sys.executable, "-P", "-m", "cli.main"]
 STARTERS = ("cli.home", "cli.running", "cli.start")
-"""The modules that start nodes, in this release or an earlier one."""
+"""The modules that start nodes, up to release 0.6.0."""
 
 
 def are_allowed() -> bool:
@@ -127,14 +127,24 @@ def _load(server: str) -> None:
     gc.disable()
     if find_spec("node.runtime.libp2p_loading"):
         import_module("node.runtime.libp2p_loading").load_libp2p()
-    import_module("node.runtime.process")
+    for name in filter(find_spec, ("node.runtime.process", "node.runtime.gateway")):
+        import_module(name)
     preloaded = runpy.run_path(str(Path(__file__).parents[1] / "compatibility" / "preloaded_program.py"))
     preloaded["load"](preloaded["caretrace"])
     forking = SimpleNamespace(**vars(subprocess) | {"Popen": partial(_start_in_background, server)})
     for name in filter(find_spec, STARTERS):
         import_module(name).subprocess = forking
+    if find_spec("cli.home"):
+        import_module("cli.home").spawn_detached = partial(_spawn_detached, server)
     gc.freeze()  # Else each fork would copy all pages to look for garbage in them.
     gc.enable()
+
+
+def _spawn_detached(
+    server: str, command: Sequence[str], stdin: IO[bytes], output: IO[bytes], folder: Path
+) -> "Fork | subprocess.Popen[bytes]":
+    how = {"stdin": stdin, "stdout": output, "stderr": output, "start_new_session": True, "cwd": folder}
+    return _start_in_background(server, command, **how)
 
 
 def _start_in_background(server: str, command: Sequence[str], **how: Any) -> "Fork | subprocess.Popen[bytes]":
