@@ -1,7 +1,6 @@
 // Runs ESLint on the JavaScript of the repository in the current folder, and TypeScript on all of it but the tests.
 // Files in exempt.txt and in a folder `vendor` are left out. Exits with 1 if anything is found.
-import { execFileSync } from 'node:child_process';
-import { existsSync, readFileSync } from 'node:fs';
+import { readdirSync, readFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { ESLint } from 'eslint';
 import ts from 'typescript';
@@ -9,10 +8,21 @@ import ts from 'typescript';
 /** @param {string} name */
 const beside = (name) => fileURLToPath(new URL(name, import.meta.url));
 
+/**
+ * The files below a folder, without git: a source archive has no repository.
+ * @param {string} folder empty, or with a slash at its end
+ * @param {Set<string>} ignored names of folders, as .gitignore writes them
+ * @returns {string[]}
+ */
+function filesBelow(folder, ignored) {
+  return readdirSync(folder || '.', { withFileTypes: true })
+    .filter((entry) => !entry.name.startsWith('.') && !ignored.has(`${entry.name}/`))
+    .flatMap((entry) => (entry.isDirectory() ? filesBelow(`${folder}${entry.name}/`, ignored) : [folder + entry.name]));
+}
+
 function checkedFiles() {
-  const exempt = new Set(readFileSync(beside('exempt.txt'), 'utf8').split('\n'));
-  const listed = execFileSync('git', ['ls-files', '-z', '--cached', '--others', '--exclude-standard', '*.js', '*.mjs', '*.cjs'], { encoding: 'utf8' });
-  return listed.split('\0').filter((path) => existsSync(path) && !exempt.has(path) && !/^(node\/web|tests)\/vendor\//.test(path));
+  const [exempt, ignored] = ['exempt.txt', '../../.gitignore'].map((name) => new Set(readFileSync(beside(name), 'utf8').split('\n')));
+  return filesBelow('', ignored).filter((path) => /\.[cm]?js$/.test(path) && !exempt.has(path) && !/^(node\/web|tests)\/vendor\//.test(path));
 }
 
 /** @param {string[]} files */

@@ -28,6 +28,7 @@ from node.servers.api import access_log as own_log_routes
 from tests.cli.conftest import enrol
 from tests.support.operated_nodes import Operated, operated
 from tests.support.patience import until
+from tests.support.required_programs import require_nodejs
 from tests.support.small_ledger import service
 from tests.support.source_tree import ROOT
 from tests.support.stored_log import forge
@@ -331,7 +332,7 @@ def test_the_page_shows_the_same_list_and_checks_the_same_proofs(
     sample = {"answers": answers, "genesis": week.genesis_file.read_text(), "rows": rows_of(answer)}
     sample |= {"forged": [each.hex() for each in forgeries_of(proof)]}
 
-    command = [shutil.which("node") or "node", str(ROOT / "tests" / "node" / "web" / "one_list.mjs")]
+    command = [require_nodejs(), str(ROOT / "tests" / "node" / "web" / "one_list.mjs")]
     ran = subprocess.run(command, input=json.dumps(sample), capture_output=True, text=True, check=False)
 
     assert ran.returncode == 0, ran.stdout + ran.stderr

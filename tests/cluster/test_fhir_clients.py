@@ -17,6 +17,7 @@ from fhirpy.base.exceptions import ForbiddenError
 
 from tests.support.fhir_profiles import faults
 from tests.support.patience import PATIENCE_S
+from tests.support.required_programs import require_program
 from tests.support.running_network import RunningNetwork, running_network
 
 pytestmark = pytest.mark.cluster
@@ -173,8 +174,7 @@ def test_the_python_clients_update_and_search(network: RunningNetwork) -> None:
 @pytest.fixture(scope="module")
 def javascript(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Programs beside the JavaScript clients that they use, as npm installs these."""
-    if shutil.which("npm") is None:
-        pytest.skip("npm is missing, which installs the clients")
+    require_program("npm")
     folder = tmp_path_factory.mktemp("npm")
     shutil.copytree(NPM, folder, dirs_exist_ok=True)
     command = ("npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund")

@@ -19,15 +19,19 @@ def test_the_past_program_runs_its_own_source_and_libraries(tmp_path: Path) -> N
     assert "No record is read without a trace" in helped
 
 
-def test_a_shallow_clone_fails_and_the_command_that_the_error_names_mends_it(tmp_path: Path) -> None:
+def test_a_shallow_clone_fails_in_ci_and_the_command_in_the_error_mends_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    past_release()
+    monkeypatch.setenv("CI", "true")
     clone = tmp_path / "clone"
     more = environment(tmp_path, {"GIT_CONFIG_NOSYSTEM": "1"})
     subprocess.run(["git", "clone", "-q", "--depth", "1", ROOT.as_uri(), clone], env=more, check=True)
 
-    with pytest.raises(AssertionError) as failure:
+    with pytest.raises(pytest.fail.Exception) as failure:
         export(clone, COMMITS[VERSION_0], tmp_path / "source")
 
-    (command,) = [line.split() for line in str(failure.value).splitlines() if line.startswith("    git fetch")]
+    command = str(failure.value).partition("Fetch it with: ")[2].split()
     subprocess.run(command, cwd=clone, env=more, check=True)
     export(clone, COMMITS[VERSION_0], tmp_path / "source")
     assert (tmp_path / "source" / "scripts" / "setup").exists()

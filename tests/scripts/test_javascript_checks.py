@@ -3,6 +3,7 @@
 import subprocess
 from pathlib import Path
 
+from tests.support.required_programs import require_nodejs
 from tests.support.source_tree import ROOT
 
 FAULTY = "export const twice = (value) => value * missing;\n"
@@ -17,10 +18,13 @@ def test_a_new_file_is_checked_without_being_listed_and_an_exempt_one_is_not(tmp
     for name, content in contents.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(content)
-    subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
 
     done = subprocess.run(
-        ["node", ROOT / "scripts/javascript/check.js"], cwd=tmp_path, capture_output=True, text=True, check=False
+        [require_nodejs(), ROOT / "scripts/javascript/check.js"],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
     )
 
     assert (done.returncode, done.stderr) == (1, ""), "scripts/setup --tests installs ESLint and TypeScript"

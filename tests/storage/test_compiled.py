@@ -3,6 +3,7 @@
 import importlib.util
 import subprocess
 import sys
+import sysconfig
 from array import array
 from contextlib import suppress
 from hashlib import sha256
@@ -17,10 +18,19 @@ from caretrace.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree, ent
 from caretrace.protocol.declaring import _getter, _make_key
 from storage.database import stage_all
 from storage.state import SubtreeFile
+from tests.support.required_programs import MISSING, require_program, skip_unless_ci
 from tests.support.source_tree import ROOT
 
 if list_tree.IS_COMPILED:
     from caretrace.merkle import compiled
+
+
+@pytest.fixture(autouse=True)
+def _build_tools() -> None:
+    if not list_tree.IS_COMPILED:
+        require_program(sysconfig.get_config_var("CC").split()[0])
+        if not Path(sysconfig.get_path("include"), "Python.h").exists():
+            skip_unless_ci(f"{MISSING}: Python's C headers")
 
 
 def in_python(function, *arguments):

@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import subprocess
 import time
 from base64 import b64decode
@@ -14,6 +13,7 @@ from typing import Any
 import httpx
 
 from tests.support.patience import PATIENCE_S
+from tests.support.required_programs import require_program
 
 _ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 _WINDOWS = ("window", "window/handles")
@@ -208,8 +208,7 @@ def browsing(language: str = "en") -> Iterator[Browser]:
 @contextmanager
 def _driver() -> Iterator[str]:
     """Run chromedriver, and yield its address."""
-    program = shutil.which("chromedriver")
-    assert program, "chromedriver is missing: scripts/setup --tests installs it, or says how"
+    program = require_program("chromedriver")
     for _ in range(_STARTS_MAX):
         said = ""
         with subprocess.Popen([program, "--port=0"], stdout=subprocess.PIPE, text=True) as driver:

@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import socket
 import subprocess
 import time
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.browser import PATIENCE_S, Browser, PageError
+from tests.support.required_programs import require_program
 
 _COMMANDS = {
     "/url": "Navigate",
@@ -69,8 +69,7 @@ class Firefox(Browser):
 @contextmanager
 def browsing_with_firefox(profile: Path) -> Iterator[Firefox]:
     """Open Firefox with a new profile in a folder."""
-    program = shutil.which("firefox-esr") or shutil.which("firefox")
-    assert program, "Firefox is missing: scripts/setup --tests installs it, or says how"
+    program = require_program("firefox-esr", "firefox")
     profile.mkdir()
     (profile / "user.js").write_text(
         'user_pref("marionette.port", 0);\nuser_pref("intl.accept_languages", "en");\n', encoding="ascii"

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.required_programs import MISSING
 from tests.support.running_network import RunningNetwork, running_network, until
 
 SOURCE = Path(__file__).with_name("clock_offset.c")
 COMPILER = shutil.which("cc")
-NO_COMPILER = "no C compiler (cc) is here to build tests/support/clock_offset.c with"
+NO_COMPILER = f"{MISSING}: cc"
 needs_compiler = pytest.mark.skipif(not COMPILER, reason=NO_COMPILER)
 
 

@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from tests.support.required_programs import require_program, skip_unless_ci
 from tests.support.source_tree import ROOT
 
 VERSION_0 = "77cfba0"
@@ -24,12 +26,15 @@ VERSION_3 = "fcc61741"
 """The last program that knows no more than protocol version 3: release 0.5.0."""
 VERSION_4 = "e06513fe"
 """The last program that knows no more than protocol version 4: release 0.6.0."""
+VERSION_5 = "014c2814"
+"""The last program that knows no more than protocol version 5: release 0.7.0."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
     VERSION_2: "57ff1517cf3d0ce7f5d3f65bdf65027167eca2c5",
     VERSION_3: "fcc617413093b6f4ef84a7d3d292fe58e27f748d",
     VERSION_4: "e06513fe1ce59ac7a74cbcdc2b35d3ac7a3aa939",
+    VERSION_5: "014c2814ed50863f55a8f9fb8f4cf405110f0258",
 }
 
 
@@ -54,7 +59,7 @@ class PastRelease:
 def past_release(name: str = VERSION_0) -> PastRelease:
     """Build a release under ``build/releases``, or return the one that is there.
 
-    The first build takes up to a minute or two and needs a package index. Processes that ask meanwhile wait for it.
+    The first build may need a package index. Processes that ask meanwhile wait for it.
     """
     releases = (ROOT / "build" / "releases").resolve()  # Several clones may link to one folder.
     releases.mkdir(parents=True, exist_ok=True)
@@ -63,7 +68,6 @@ def past_release(name: str = VERSION_0) -> PastRelease:
         if not folder.exists():
             export(ROOT, COMMITS[name], folder)
             begin_with_todays_packages(folder / ".venv")
-        # With Debian 12's pip, its script would install everything again each time, while other tests run the program.
         built = folder / ".venv" / "built-in"
         if not built.exists() or built.read_text() != str(folder):
             set_up(folder)
@@ -72,15 +76,19 @@ def past_release(name: str = VERSION_0) -> PastRelease:
 
 
 def set_up(folder: Path) -> None:
-    """Run a release's own script, which also repairs an environment whose installation was interrupted."""
-    done = subprocess.run(
-        [folder / "scripts" / "setup"], stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False
-    )
-    assert done.returncode == 0, f"scripts/setup of {folder.name} failed:\n{done.stderr}"
+    """Install a release and the versions of its own lock, apart from the two unused packages that we override."""
+    environment = folder / ".venv"
+    pins = re.split(r"\n(?=\w)", (folder / "requirements" / "runtime.txt").read_text())
+    lock = environment / "runtime.txt"
+    lock.write_text("\n".join(pin for pin in pins if not pin.startswith(("fastecdsa==", "grpcio=="))))
+    pip = [environment / "bin" / "python", "-m", "pip", "install", "--quiet", "--no-deps", "--no-build-isolation"]
+    for arguments in (["--require-hashes", "--requirement", lock], ["--editable", folder]):
+        done = subprocess.run([*pip, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"the installation of {folder.name} failed:\n{done.stderr}"
 
 
 def begin_with_todays_packages(environment: Path) -> None:
-    """Make an environment as if an earlier lock had been installed in it: setup then installs only what differs."""
+    """Make an environment with the packages of this one: pip then installs only what differs."""
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", environment], check=True)
     todays = Path(sysconfig.get_path("purelib"))
     there = environment / todays.relative_to(sys.prefix)
@@ -88,19 +96,15 @@ def begin_with_todays_packages(environment: Path) -> None:
     # Links are safe, because pip and Python replace files and never change them.
     copy = os.link if todays.stat().st_dev == environment.stat().st_dev else shutil.copy2
     shutil.copytree(todays, there, ignore=shutil.ignore_patterns("caretrace*", "__editable__*"), copy_function=copy)
-    # Setup recognises an environment by this line. pip writes another one if the path is long or has a space.
-    (environment / "bin" / "pip").write_text(f"#!{environment}/bin/python\n")
-    (environment / "caretrace-setup").touch()
 
 
 def export(repository: Path, commit: str, folder: Path) -> None:
-    """Write the files of a commit to a new folder, or fail and name the command that fetches the commit."""
-    archive = subprocess.run(["git", "archive", commit], cwd=repository, capture_output=True, check=False)
-    assert archive.returncode == 0, (
-        f"This clone lacks commit {commit}, whose program the tests run. Fetch it, then run the tests again:\n"
-        f"    git fetch --depth 1 origin {commit}\n"
-        f"git archive said: {archive.stderr.decode()}"
+    """Write the files of a commit to a new folder, or name the command that fetches the commit."""
+    archive = subprocess.run(
+        [require_program("git"), "archive", commit], cwd=repository, capture_output=True, check=False
     )
+    if archive.returncode:
+        skip_unless_ci(f"the history lacks an earlier release. Fetch it with: git fetch --depth 1 origin {commit}")
     partial = folder.with_name(f"{folder.name}.partial")
     shutil.rmtree(partial, ignore_errors=True)
     partial.mkdir()

@@ -1,6 +1,5 @@
 """tinyproxy on loopback, as a hospital's HTTP proxy. ``scripts/setup --tests`` installs it."""
 
-import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -9,6 +8,7 @@ from pathlib import Path
 
 from tests.support.members import free_port
 from tests.support.patience import until
+from tests.support.required_programs import require_program
 
 USER, PASSWORD = "caretrace", "s3cret-Word"
 
@@ -26,7 +26,7 @@ class Tinyproxy:
 @contextmanager
 def tinyproxy(folder: Path, ports: Sequence[int], *, has_login: bool = True) -> Iterator[Tinyproxy]:
     """Run a proxy that allows CONNECT to these ports."""
-    assert shutil.which("tinyproxy"), "tinyproxy is missing; run scripts/setup --tests"
+    require_program("tinyproxy")
     proxy, settings = Tinyproxy(free_port(), folder / "tinyproxy.log"), folder / "tinyproxy.conf"
     lines = [f"Port {proxy.port}", "Listen 127.0.0.1", "Allow 127.0.0.1", "Timeout 600", "LogLevel Info"]
     lines += [f'LogFile "{proxy.log_file}"', *(f"ConnectPort {port}" for port in ports)]

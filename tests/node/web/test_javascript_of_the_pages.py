@@ -19,6 +19,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import TREATMENT_ROLES
 from caretrace.protocol.transaction import METHODS
 from tests.node.web.trail_samples import trail_samples
+from tests.support.required_programs import require_nodejs
 from tests.support.source_tree import ROOT
 from tests.support.vectors import FOLDER, seed_of, vector_genesis, vectors
 
@@ -96,8 +97,7 @@ def samples(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 def test_both_implementations_agree(samples: Path) -> None:
-    program = shutil.which("node")
-    assert program, "Node.js is missing: scripts/test installs it, or says how"
+    program = require_nodejs()
     environment = {**os.environ, "VECTORS": str(FOLDER), "SAMPLES": str(samples)}
 
     ran = subprocess.run(

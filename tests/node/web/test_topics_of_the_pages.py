@@ -5,6 +5,7 @@ import subprocess
 
 from caretrace.protocol.codes import SENSITIVITIES, labels_meant
 from node.formats.analysis.sensitive_topics import RULES
+from tests.support.required_programs import require_nodejs
 from tests.support.source_tree import ROOT
 
 TABLES = """
@@ -13,7 +14,7 @@ TABLES = """
 
 
 def test_each_switch_has_the_labels_of_its_codes_and_each_guessed_topic_has_a_switch() -> None:
-    command = ["node", "--input-type=module", "--eval", TABLES]
+    command = [require_nodejs(), "--input-type=module", "--eval", TABLES]
     labels, topics = json.loads(subprocess.run(command, cwd=ROOT / "node/web", check=True, capture_output=True).stdout)
 
     assert labels == [*SENSITIVITIES]

@@ -1,7 +1,6 @@
 """What the desk and privacy officers see of a patient is in that patient's list."""
 
 import json
-import shutil
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +12,7 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.emergency import ReviewCase
 from node.hospital.access_log.store import LogError
 from testnet.openid_provider import OFFICES
+from tests.support.required_programs import require_nodejs
 from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor
 from tests.support.staff_pcs import Pc, Ward, sponsor, told
@@ -139,7 +139,7 @@ async def test_the_patients_page_shows_the_look_in_their_language(ward: Ward) ->
         await by_number(await ward.pc("eva"))
     listed = await as_operator(ward, "GET", "/v1/looks", params={"patient": DID})
 
-    command = [shutil.which("node") or "node", Path(__file__).parents[2] / "web" / "office_looks.mjs"]
+    command = [require_nodejs(), Path(__file__).parents[2] / "web" / "office_looks.mjs"]
     ran = await trio.run_process(command, stdin=json.dumps(listed).encode(), capture_stderr=True, check=False)
 
     assert ran.returncode == 0, ran.stderr.decode()
