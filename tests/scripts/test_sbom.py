@@ -19,7 +19,7 @@ def test_the_bill_has_every_locked_dependency_and_every_library_of_the_pages(tmp
     packages = tmp_path / "opt/caretrace/.venv/lib/python3.11/site-packages"
     packages.parent.mkdir(parents=True)
     packages.symlink_to(sysconfig.get_path("purelib"))
-    command = [sys.executable, ROOT / "scripts/make_sbom.py", tmp_path, "python3.11, libgmp10"]
+    command = [sys.executable, ROOT / "scripts/make_sbom.py", tmp_path, "python3.11, libc6"]
 
     bill = json.loads(subprocess.run(command, check=True, capture_output=True).stdout)
 
@@ -34,7 +34,7 @@ def test_the_bill_has_every_locked_dependency_and_every_library_of_the_pages(tmp
     assert {f"pkg:pypi/{name}@{pin}" for name, pin in locked} <= listed.keys()
     assert sum(purl.startswith("pkg:npm/") for purl in listed) == len(vendored)
     assert (own["version"], own["licenses"]) == (version("caretrace"), [{"expression": "Apache-2.0"}])
-    assert {f"pkg:pypi/trio@{version('trio')}", "pkg:deb/debian/libgmp10"} <= set(needs[own["bom-ref"]])
+    assert {f"pkg:pypi/trio@{version('trio')}", "pkg:deb/debian/libc6"} <= set(needs[own["bom-ref"]])
     assert {ref for refs in needs.values() for ref in refs} <= listed.keys()
 
 

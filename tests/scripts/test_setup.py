@@ -1,3 +1,6 @@
+"""``scripts/setup`` as an unprivileged user runs it. Stand-ins for uv and pip record what they are asked to install."""
+
+import runpy
 import shutil
 import subprocess
 import sys
@@ -5,177 +8,152 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.source_tree import ROOT
+from tests.support.source_tree import PACKAGES, ROOT
+
+LOCKS = {"build": "", "uv": "", "runtime": "trio==1.0 \\\n", "dev": "trio==1.0 \\\npytest==1.0 \\\n"}
+UV = r"""
+[ "$1" = --version ] && exit
+echo "uv $UV_INDEX_URL $*" >>"$HOME/installed"
+for last; do :; done
+cd "$(dirname "$5")"/../lib/python3*/site-packages
+case $last in
+    *.txt) sed 's/==\(.*\) .*/-\1.dist-info/' "$last" | xargs -r touch ;;
+esac
+mkdir -p cli node/runtime pip
+touch libp2p.py cli/main.py node/runtime/process.py node/runtime/gateway.py pip/__init__.py
+echo "import sys; print('pip', *sys.argv[1:], file=open('$HOME/installed', 'a'))" >pip/__pip-runner__.py
+[ -z "$UV_FAILS" ]
+"""
+TOOLS = ("cat", "cut", "dirname", "mkdir", "readlink", "rm", "sed", "touch", "xargs")
+
+pytestmark = pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python 3.13 needs a compiler for plyvel")
 
 
 @pytest.fixture
 def clone(tmp_path: Path) -> Path:
-    """What setup reads, in a folder with a space in its name, and a PATH that shows an ordinary user with apt-get."""
+    """What setup reads, in a folder with a space in its name, on a Debian without a compiler or a browser."""
     top = tmp_path / "a clone"
-    for name in ("scripts/setup", "requirements/build.txt", "requirements/dev.txt", "pyproject.toml"):
-        (top / name).parent.mkdir(parents=True, exist_ok=True)
+    for folder in (*(top / name for name in (*PACKAGES, "scripts", "requirements")), tmp_path / "bin"):
+        folder.mkdir(parents=True)
+    for name in ("scripts/setup", "scripts/package_mirror.py", "pyproject.toml"):
         shutil.copy(ROOT / name, top / name)
-    commands = {"id": "echo 1000", "apt-get": "echo apt-get was called; exit 1", "apt-cache": "exit 1"}
-    for name, line in commands.items():
-        command = tmp_path / "bin" / name
-        command.parent.mkdir(exist_ok=True)
-        command.write_text(f"#!/bin/sh\n{line}\n")
-        command.chmod(0o755)
+    for name, pins in LOCKS.items():
+        (top / "requirements" / f"{name}.txt").write_text(pins)
+    commands = {"id": "echo 1000", "apt-get": "exit 99", "uname": "echo ${MACHINE:-x86_64}", "uv": UV}
+    for name, script in commands.items():
+        (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / "bin" / name).chmod(0o755)
+    for name in TOOLS:
+        (tmp_path / "bin" / name).symlink_to(shutil.which(name))
     return top
 
 
-def setup(
-    clone: Path, *arguments: str, system: str = "/usr/bin:/bin", **environment: str
-) -> subprocess.CompletedProcess[str]:
-    path = f"{clone.parent / 'bin'}:{Path(sys.executable).parent}:{system}"
-    return subprocess.run(
-        ["/bin/bash", clone / "scripts" / "setup", *arguments],
-        env={"PATH": path, "HOME": str(clone.parent), **environment},
-        cwd="/",
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+def run_setup(clone: Path, *arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
+    (clone.parent / "installed").write_text("")
+    usual = {"PATH": str(clone.parent / "bin"), "HOME": str(clone.parent), "CARETRACE_PYTHON": sys.executable}
+    command = ["/bin/bash", clone / "scripts" / "setup", *arguments]
+    return subprocess.run(command, env=usual | environment, cwd="/", capture_output=True, text=True, check=False)
 
 
-def test_who_lacks_a_compiler_is_told_the_one_line_that_installs_it(clone: Path) -> None:
-    done = setup(clone, CC="/nowhere/cc")
+def installed_by(clone: Path, *arguments: str, **environment: str) -> list[str]:
+    """Run setup, and return the installer and the lock or folder of each installation."""
+    done = run_setup(clone, *arguments, **environment)
+    assert done.returncode == 0, done.stderr
+    lines = (clone.parent / "installed").read_text().splitlines()
+    assert all("--require-hashes" in line or "--editable" in line for line in lines)
+    return [f"{line.split()[0]} {line.rpartition('/')[2]}" for line in lines]
 
-    last_line = done.stderr.splitlines()[-1].strip()
+
+def test_only_the_runtime_lock_is_installed_until_development_needs_more(clone: Path) -> None:
+    assert installed_by(clone) == ["uv build.txt", "uv runtime.txt", "uv a clone"]
+    assert installed_by(clone) == []
+    assert "uv dev.txt" in installed_by(clone, "--dev")
+    assert installed_by(clone, "--dev") == installed_by(clone) == []
+
+
+def test_pip_takes_over_if_uv_fails(clone: Path) -> None:
+    assert installed_by(clone, UV_FAILS="1") == ["uv build.txt", "pip build.txt", "pip runtime.txt", "pip a clone"]
+
+
+def test_uv_uses_the_mirror_that_is_configured_for_pip(clone: Path) -> None:
+    (clone.parent / ".config" / "pip").mkdir(parents=True)
+    (clone.parent / ".config" / "pip" / "pip.conf").write_text("[global]\nindex_url = http://localhost/a%20b\n")
+
+    installed_by(clone)
+
+    assert (clone.parent / "installed").read_text().count("uv http://localhost/a%20b pip install") == 3
+
+
+@pytest.mark.parametrize(
+    ("configured", "added"),
+    [
+        ({"PIP_INDEX_URL": "a", "PIP_CERT": "b"}, {"UV_INDEX_URL": "a", "SSL_CERT_FILE": "b"}),
+        ({"PIP_NO_INDEX": "yes", "PIP_FIND_LINKS": "a\nb"}, {"UV_OFFLINE": "1", "UV_FIND_LINKS": "a,b"}),
+        ({"UV_DEFAULT_INDEX": "a"}, {"PIP_INDEX_URL": "a"}),
+        ({"UV_DEFAULT_INDEX": "a", "PIP_INDEX_URL": "b"}, {"PIP_INDEX_URL": "b"}),
+    ],
+)
+def test_each_installer_gets_the_settings_of_the_other_that_it_lacks(configured: dict, added: dict) -> None:
+    shared_settings = runpy.run_path(str(ROOT / "scripts" / "package_mirror.py"))["shared_settings"]
+
+    assert dict(shared_settings(configured | {"PIP_CONFIG_FILE": "/dev/null"})) == added
+
+
+def test_a_platform_without_wheels_is_told_the_command_that_installs_a_compiler(clone: Path) -> None:
+    done = run_setup(clone, MACHINE="aarch64")
+
+    command = done.stderr.splitlines()[-1].strip()
     assert done.returncode == 1
-    assert last_line.startswith("sudo apt-get install -y")
-    assert "libgmp-dev" in last_line
-    assert "apt-get was called" not in done.stderr
+    assert command.startswith("sudo apt-get install -y")
+    assert "libleveldb-dev" in command
+    assert "python3" not in command, "an interpreter from elsewhere needs no Python packages of the system"
     assert not (clone / ".venv").exists()
 
 
-def test_an_interpreter_from_elsewhere_needs_no_python_packages_of_the_system(clone: Path) -> None:
-    done = setup(clone, CC="/nowhere/cc", CARETRACE_PYTHON=sys.executable)
+@pytest.mark.parametrize(("ci", "exit_code"), [("", 0), ("true", 1)])
+def test_missing_test_programs_are_named_with_one_command_and_fail_only_in_ci(
+    clone: Path, ci: str, exit_code: int
+) -> None:
+    done = run_setup(clone, "--tests", CI=ci)
 
-    last_line = done.stderr.splitlines()[-1]
-    assert "libgmp-dev" in last_line
-    assert "python3" not in last_line
-
-
-def test_who_lacks_a_browser_for_the_tests_is_told_the_one_line_that_installs_it(clone: Path) -> None:
-    system = clone.parent / "system"
-    system.mkdir()
-    for program in Path("/usr/bin").iterdir():
-        if not program.name.startswith("chrom"):
-            (system / program.name).symlink_to(program)
-
-    done = setup(clone, "--tests", system=str(system))
-
-    last_line = done.stderr.splitlines()[-1].strip()
-    assert done.returncode == 1
-    assert last_line.startswith("sudo apt-get install -y")
-    assert "chromium-driver" in last_line
-    assert "apt-get was called" not in done.stderr
+    (command,) = [line.split() for line in done.stderr.splitlines() if "sudo apt-get install" in line]
+    assert done.returncode == exit_code
+    assert {"nodejs", "chromium-driver", "firefox-esr", "tinyproxy-bin", "gcc"} <= set(command)
 
 
 def test_an_interpreter_that_does_not_run_is_refused_by_its_name(clone: Path) -> None:
-    done = setup(clone, CARETRACE_PYTHON="/nowhere/python3.12")
+    done = run_setup(clone, CARETRACE_PYTHON="/nowhere/python3.12")
 
     assert done.returncode == 1
     assert "/nowhere/python3.12" in done.stderr
     assert not (clone / ".venv").exists()
 
 
-def test_an_environment_that_fits_is_left_as_it_is(clone: Path) -> None:
-    environment = clone / ".venv"
-    (environment / "bin").mkdir(parents=True)
-    (environment / "bin" / "python").symlink_to(sys.executable)
-    (environment / "lib").symlink_to(Path(sys.prefix) / "lib")
-    stamp = environment / "caretrace-setup"
-    stamp.write_text(wanted_stamp(clone))
+def test_a_package_that_the_pip_of_debian_12_has_built_counts_and_a_missing_one_is_installed(clone: Path) -> None:
+    installed_by(clone)
+    (package,) = clone.glob(".venv/lib/*/site-packages/trio-*")
 
-    done = setup(clone, CC="/nowhere/cc")
-
-    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+    package = package.rename(package.with_name("trio-1.0-py3.11.egg-info"))
+    assert installed_by(clone) == []
+    package.unlink()
+    assert "uv runtime.txt" in installed_by(clone)
 
 
-def test_an_environment_that_the_pip_of_debian_12_has_made_is_left_as_it_is(clone: Path) -> None:
-    environment = clone / ".venv"
-    (environment / "bin").mkdir(parents=True)
-    (environment / "bin" / "python").symlink_to(sys.executable)
-    packages = environment / "lib" / "python3.11" / "site-packages"
-    packages.mkdir(parents=True)
-    for package in Path(sys.prefix).glob("lib/python3*/site-packages/*-info"):
-        (packages / package.name.replace(".dist-info", "-py3.11.egg-info")).touch()
-    (environment / "caretrace-setup").write_text(wanted_stamp(clone))
+def test_a_changed_lock_or_compiled_part_is_installed_on_top_of_the_environment(clone: Path) -> None:
+    installed_by(clone)
+    (clone / ".venv" / "own").touch()
 
-    done = setup(clone, CC="/nowhere/cc")
+    for name in ("requirements/runtime.txt", "caretrace/compiled.c", "caretrace/compiled.so"):
+        (clone / name).write_text("trio==2.0 \\\n")
+        assert "uv a clone" in installed_by(clone), name
 
-    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+    assert (clone / ".venv" / "own").exists()
 
 
-def test_an_environment_of_another_lock_is_not_used(clone: Path) -> None:
-    environment = clone / ".venv"
-    (environment / "bin").mkdir(parents=True)
-    (environment / "bin" / "python").symlink_to(sys.executable)
-    (environment / "caretrace-setup").write_text(wanted_stamp(clone))
-    with (clone / "requirements" / "dev.txt").open("a") as lock:
-        lock.write("# another lock\n")
+def test_the_environment_of_a_moved_clone_is_made_again(clone: Path) -> None:
+    installed_by(clone)
+    (clone / ".venv" / "own").touch()
+    moved = clone.rename(clone.with_name("moved"))
 
-    done = setup(clone, CC="/nowhere/cc")
-
-    assert done.returncode == 1
-    assert "lacks" in done.stderr
-
-
-def test_an_environment_that_lacks_a_package_is_not_right_whatever_its_stamp_says(clone: Path) -> None:
-    environment = clone / ".venv"
-    (environment / "bin").mkdir(parents=True)
-    (environment / "bin" / "python").symlink_to(sys.executable)
-    (environment / "caretrace-setup").write_text(wanted_stamp(clone))
-
-    done = setup(clone, CC="/nowhere/cc")
-
-    assert done.returncode == 1
-    assert "lacks" in done.stderr
-
-
-def test_a_lock_that_has_changed_is_installed_on_top_of_an_environment_that_was_whole(clone: Path) -> None:
-    programs = clone / ".venv" / "bin"
-    programs.mkdir(parents=True)
-    python = programs / "python"
-    # It runs programs, as Python does, and only notes what pip is asked for.
-    python.write_text(f'#!/bin/sh\n[ "$1" = -m ] && echo "$@" >>"{clone}/asked" || exec "{sys.executable}" "$@"\n')
-    python.chmod(0o755)
-    (programs / "pip").write_text(f"#!{python.resolve()}\n")
-    (clone / ".venv" / "caretrace-setup").write_text("another lock")
-
-    done = setup(clone, CC="/nowhere/cc")
-
-    asked = (clone / "asked").read_text()
-    assert done.returncode == 0, done.stderr
-    assert [name in asked for name in ("build.txt", "dev.txt", "--editable")] == [True] * 3
-    assert (clone / ".venv" / "caretrace-setup").read_text() == wanted_stamp(clone)
-
-
-def test_a_changed_source_of_the_compiled_part_or_a_lost_build_is_noticed(clone: Path) -> None:
-    (clone / "caretrace").mkdir()
-    source, build = clone / "caretrace" / "compiled.c", clone / "caretrace" / "compiled.so"
-    source.write_text("source")
-    build.write_text("build")
-    built = wanted_stamp(clone)
-
-    build.unlink()
-    lost = wanted_stamp(clone)
-    source.write_text("another source")
-
-    assert len({built, lost, wanted_stamp(clone)}) == 3
-
-
-def wanted_stamp(clone: Path) -> str:
-    """The stamp as setup's own function computes it."""
-    text = (clone / "scripts" / "setup").read_text()
-    start = text.index("wanted() {")
-    function = text[start : text.index("\n}\n", start) + 2]
-    script = f'root="$1"\n{function}\nwanted "$2"'
-    done = subprocess.run(
-        ["bash", "-c", script, "bash", str(clone.resolve()), sys.executable], capture_output=True, text=True, check=True
-    )
-    return done.stdout
+    assert "uv moved" in installed_by(moved)
+    assert not (moved / ".venv" / "own").exists()
