@@ -1,4 +1,4 @@
-"""Answers about requests to read records, and the keys that a permit opens."""
+"""Responses about access requests, their permits, and the data keys that custodians release."""
 
 from msgspec import UNSET, Struct
 
@@ -8,9 +8,9 @@ from caretrace.answers.trail import ActorNames, TrailLine
 
 
 class AccessLine(TrailLine, kw_only=True):
-    """A line of a trail with its result, such as ``permitted``, ``served`` or ``denied``, in ``state``.
+    """An access in an audit trail, with its result, such as ``permitted``, ``served`` or ``denied``, in ``state``.
 
-    It stands for ``count`` equal lines since the time ``first``. ``why`` is the code for a permit that was
+    It stands for ``count`` equal entries since the time ``first``. ``why`` is the code for a permit that was
     ``not-served``.
     """
 
@@ -29,9 +29,9 @@ class CustodianReach(Struct, kw_only=True):
 
 
 class AccessPage(Struct, kw_only=True):
-    """A page of requests to read, by their last time. ``next`` is ``after`` of the next page.
+    """A page of access requests, by their last time. ``next`` is ``after`` of the next page.
 
-    Lines of two pages repeat each other if all fields in ``folded_by`` are equal.
+    Entries of two pages repeat each other if all fields in ``folded_by`` are equal.
     """
 
     accesses: list[AccessLine]
@@ -70,7 +70,7 @@ class AccessPermit(ActorNames, kw_only=True):
 
 
 class RecordKey(Struct, kw_only=True):
-    """A record's key, sealed to the reader, and the transaction that says that the record was ``served``."""
+    """A record's data key, wrapped for the reader, and the transaction that marks the record as ``served``."""
 
     sealed_key: Hex
     served: Hex
@@ -79,7 +79,7 @@ class RecordKey(Struct, kw_only=True):
 
 
 class StudyView(Struct, kw_only=True):
-    """A record without names, sealed to the researcher, and the transaction that says that it was ``served``."""
+    """A de-identified record, encrypted to the researcher, and the transaction that marks it as ``served``."""
 
     sealed: Hex
     served: Hex
@@ -87,7 +87,7 @@ class StudyView(Struct, kw_only=True):
 
 
 class ServedRead(Struct, kw_only=True):
-    """A permitted record: its sealed key, and the transactions that have ``served`` and ``registered`` it."""
+    """A permitted record: its wrapped key, and the transactions that have ``served`` and ``registered`` it."""
 
     record: Id
     access: Id
@@ -99,7 +99,7 @@ class ServedRead(Struct, kw_only=True):
 
 
 class ServedReads(Struct, kw_only=True):
-    """The result of one request for several records. ``descriptions`` are sealed to the reader."""
+    """The result of one request for several records. ``descriptions`` are encrypted to the reader."""
 
     transaction: Hex
     reads: list[ServedRead]

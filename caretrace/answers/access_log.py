@@ -1,4 +1,4 @@
-"""Answers about hospitals' own access logs, and a patient's one list of accesses."""
+"""Responses about hospitals' access logs, and a patient's combined list of access events ("looks")."""
 
 from datetime import date
 
@@ -9,11 +9,11 @@ from caretrace.answers.fields import Did, Time
 
 
 class LedgerLook(AccessLine, kw_only=True, tag_field="origin", tag="ledger"):
-    """An access through CareTrace, from the patient's trail."""
+    """An access event through CareTrace, from the patient's audit trail on the ledger."""
 
 
 class LogLook(Struct, kw_only=True, tag_field="origin"):
-    """A line in the log of a ``member``. ``seal`` is null until it is sealed."""
+    """An access event in the access log of a ``member``. ``seal`` is its checkpoint, or null until it has one."""
 
     member: str
     hospital: str | None
@@ -48,10 +48,10 @@ class RepeatLook(LogLook, kw_only=True, tag="repeat"):
 
 
 class SourceDays(Struct, kw_only=True):
-    """The hospital's local days of which a ``source`` has delivered lines.
+    """The days, in the hospital's time zone, for which a log ``source`` has delivered entries.
 
-    It has none of ``missing_days`` between the ``first`` and the ``last``. ``missing`` has the first and the last day
-    of the newest gaps.
+    ``missing_days`` counts the days without entries between the ``first`` and the ``last``. ``missing`` has the first
+    and the last day of the newest gaps.
     """
 
     source: str
@@ -62,7 +62,7 @@ class SourceDays(Struct, kw_only=True):
 
 
 class LogCoverage(Struct, kw_only=True):
-    """What a list has of a member's log.
+    """How much of a member's access log a list of access events covers.
 
     The ``state`` is ``listed``, ``no-number``, ``no-log``, ``not-asked`` or ``no-answer``. ``names`` says whether the
     member shows the names of its staff, and ``reason`` why not.
@@ -82,9 +82,9 @@ class LogCoverage(Struct, kw_only=True):
 
 
 class LookPage(Struct, kw_only=True):
-    """A page of everybody who has looked at a patient's data, the newest first.
+    """A page of the access events on a patient's data, the newest first.
 
-    ``next`` is ``before`` of the next page. ``withheld``: a delegate gets only some lines of the ledger.
+    ``next`` is ``before`` of the next page. ``withheld``: a delegate gets only some entries of the ledger.
     """
 
     looks: list[LedgerLook | EhrLook | RepeatLook]
@@ -105,9 +105,9 @@ class LookGroup(Struct, kw_only=True):
 
 
 class LookSummary(Struct, kw_only=True):
-    """Everybody who has looked at a patient's data in a period, the newest first.
+    """The access events on a patient's data in a period, grouped by person, the newest first.
 
-    Unless ``complete``, the period has too many lines, and its older part is missing. The other fields are those of a
+    Unless ``complete``, the period has too many entries, and its older part is missing. The other fields are those of a
     page of the list.
     """
 
@@ -121,23 +121,23 @@ class LookSummary(Struct, kw_only=True):
 
 
 class StoredLines(Struct, kw_only=True):
-    """Which accesses of a request were ``new``. The log knows the ``shortened`` numbers in another form."""
+    """Which accesses of a request were ``new``. The log knows the ``shortened`` MRNs in another form."""
 
     new: list[bool]
     shortened: list[str]
 
 
 class KnownOwners(Struct, kw_only=True):
-    """The patient of each hospital number or record that the node knows."""
+    """The patient of each MRN or record that the node knows."""
 
     owners: dict[str, Did]
 
 
 class ForgottenIds(Struct, kw_only=True):
-    """The log has ``forgotten`` this many of a patient's ``ids``.
+    """The access log has erased (``forgotten``) this many of a patient's ``ids``.
 
-    ``kept_by`` are the other members that keep the request. Unless ``searches_done``, the node still works on the notes
-    of searches.
+    ``kept_by`` are the other members that keep the request. Unless ``searches_done``, the node is still erasing the
+    patient from the search log.
     """
 
     ids: list[str]
@@ -147,6 +147,6 @@ class ForgottenIds(Struct, kw_only=True):
 
 
 class NotedGap(Struct, kw_only=True):
-    """The sources whose events the log may lack in a period."""
+    """A recorded gap in the access log: the log sources whose events may be missing in a period."""
 
     sources: list[str]

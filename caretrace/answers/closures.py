@@ -1,4 +1,4 @@
-"""The answers about files that the wrong person has claimed."""
+"""Responses about chart holds ("closures"), after the wrong person has claimed a chart."""
 
 from msgspec import Struct
 
@@ -6,7 +6,7 @@ from caretrace.answers.fields import Did
 
 
 class UndoneClaim(Struct, kw_only=True):
-    """The file that is now ``frozen``, and the ``patient`` who is to get its ``number`` and its records."""
+    """The chart that is now ``frozen``, and the ``patient`` who is to get its MRN (``number``) and its records."""
 
     number: str
     frozen: Did

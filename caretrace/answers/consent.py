@@ -1,4 +1,4 @@
-"""Answers about consents, exclusions, care teams, checks, and requests for a consent."""
+"""Responses about consents, exclusions, care teams, checks, and requests for a consent."""
 
 from datetime import datetime
 
@@ -85,7 +85,7 @@ class Consent(Struct, kw_only=True):
 
     @property
     def id(self) -> str:
-        """Its id, as a new consent has it."""
+        """The consent's id, under the same name as in ``NewConsent``."""
         return self.consent
 
     @property
@@ -95,7 +95,7 @@ class Consent(Struct, kw_only=True):
 
     @property
     def until(self) -> datetime | None:
-        """Until when it applies, as a new consent has it."""
+        """When the consent expires, under the same name as in ``NewConsent``."""
         return self.provision.period.end_at
 
     @property
@@ -134,7 +134,7 @@ class CareTeams(Struct, kw_only=True):
 class ReadCheck(Struct, kw_only=True):
     """Whether a read would be permitted now: the ``decision`` is ``permit`` or ``deny``.
 
-    ``may_refuse`` are the holders, which know more than the ledger and can be stricter. Only the patient gets
+    ``may_refuse`` are the record holders, which know more than the ledger and can be stricter. Only the patient gets
     ``consent``, ``ground``, ``provision`` and ``because``.
     """
 
@@ -152,7 +152,7 @@ class ReadCheck(Struct, kw_only=True):
 
 
 class SealedCheck(Struct, kw_only=True):
-    """The patient's research rule is sealed, so only their ``member`` can decide. ``is_decided``: it has answered."""
+    """Only the patient's ``member`` can evaluate their encrypted research rule. ``is_decided``: it has done so."""
 
     patient: Did
     member: str
@@ -177,7 +177,7 @@ class ReadsCheck(Struct, kw_only=True):
 
 
 class TriedRead(Struct, kw_only=True):
-    """A past request, with the ``decision`` of a draft alone: ``permit``, ``deny`` or ``none``.
+    """A past access request, with the ``decision`` of a draft consent alone: ``permit``, ``deny`` or ``none``.
 
     ``excluded_by`` is an exclusion in force that forbids what the draft permits.
     """
@@ -200,7 +200,7 @@ class TriedRead(Struct, kw_only=True):
 
 
 class DraftTrial(Struct, kw_only=True):
-    """The results that a draft would have had on past requests."""
+    """A dry run: the decisions that a draft consent would have made on past access requests."""
 
     readings: list[TriedRead]
     height: int
@@ -216,7 +216,7 @@ class LabelTag(Struct, kw_only=True):
 
 
 class LabelKeeper(Struct, kw_only=True):
-    """The member that writes the tags of a patient's rules by label, and the key to seal questions to."""
+    """The member that turns the sensitivity labels in a patient's rules into tags, and its encryption key."""
 
     patient: Did
     member: str
@@ -224,7 +224,7 @@ class LabelKeeper(Struct, kw_only=True):
 
 
 class SensitiveRecord(Struct, kw_only=True):
-    """A record, and the ``topics`` whose exclusion would shut it: labels, and the category ``genetics``."""
+    """A record, and the ``topics`` whose exclusion would cover it: labels, and the category ``genetics``."""
 
     record: Id
     custodian: str
@@ -233,7 +233,10 @@ class SensitiveRecord(Struct, kw_only=True):
 
 
 class SensitiveRecords(Struct, kw_only=True):
-    """A patient's sensitive records, except those that wait. No rule reaches the labels of members ``not_covered``."""
+    """A patient's sensitive records, except those that await a clinician's release.
+
+    No rule matches the labels of the members in ``not_covered``.
+    """
 
     records: list[SensitiveRecord]
     not_covered: list[str]
@@ -241,7 +244,7 @@ class SensitiveRecords(Struct, kw_only=True):
 
 
 class SealedLabelRule(Struct, kw_only=True):
-    """The sealed answer of a patient's hospital to a question about a rule by label."""
+    """The encrypted response of a patient's hospital to a request for the tags of a rule with sensitivity labels."""
 
     patient: Did
     answer: Hex
@@ -250,7 +253,7 @@ class SealedLabelRule(Struct, kw_only=True):
 class ConsentRequest(ActorNames, kw_only=True):
     """A practitioner's request for a consent: ``open``, ``granted``, ``declined`` or ``expired``.
 
-    ``words`` is the practitioner's reason, if it was sealed to this node's member.
+    ``words`` is the practitioner's reason, if it was encrypted to this node's member.
     """
 
     actor: Omittable[Did] = UNSET

@@ -1,4 +1,4 @@
-"""Answers about the capture of EPCIS events. The events themselves have the form of GS1's standard."""
+"""Responses about the capture of EPCIS events. The events themselves have the form of GS1's standard."""
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -7,7 +7,7 @@ from caretrace.answers.fields import Hex, Omittable, Time
 
 
 class CaptureResult(Struct, kw_only=True):
-    """What came of one event, such as ``captured``, ``known`` or ``refused``."""
+    """The result of capturing one event, such as ``captured``, ``known`` or ``refused``."""
 
     event_id: Omittable[str] = msgspec.field(default=UNSET, name="eventID")
     hash: Omittable[str] = UNSET

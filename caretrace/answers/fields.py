@@ -1,4 +1,4 @@
-"""The types of fields that all answers share."""
+"""The types of fields that all responses share."""
 
 from datetime import datetime
 from typing import Annotated, TypeAlias, TypeVar
@@ -17,5 +17,5 @@ Time = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
 
 
 def moment_in(time: Time | None) -> datetime | None:
-    """Return a time of an answer as a ``datetime`` in UTC."""
+    """Return a time of a response as a ``datetime`` in UTC."""
     return None if time is None else datetime.fromisoformat(time)

@@ -1,4 +1,4 @@
-"""What an answer about a patient's records lacks, and how old the hospitals' copies of their EHRs are."""
+"""Gaps in a response about a patient's records, and the age of the data that hospitals copy from their EHRs."""
 
 from msgspec import Struct
 
@@ -19,7 +19,7 @@ _UNKNOWN = "{member} has not given all {what}; ask that hospital"
 
 
 class RecordGap(Struct, kw_only=True):
-    """An answer may lack facts that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
+    """A response may lack data that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
     ``lost``, ``left``, ``not_permitted``, ``not_searched`` and ``unknown``. ``types`` are FHIR types; none mean all.
@@ -37,18 +37,18 @@ class RecordGap(Struct, kw_only=True):
         return not self.types or kind in self.types
 
     def words(self) -> str:
-        """Say what is missing, and what to do."""
+        """Return a message that says what is missing, and what to do."""
         what = f"records ({', '.join(self.types)})" if self.types else "records"
         text = _CAUSES.get(self.cause, _UNKNOWN).format(member=self.member, what=what)
         return f"{text}. Its copy is from {self.as_of}" if self.as_of else text
 
 
 class EhrCopy(Struct, kw_only=True):
-    """The hospital ``member`` copies the file from its EHR. ``as_of`` says when it last asked for each FHIR type."""
+    """The hospital ``member`` copies the chart from its EHR. ``as_of`` says when it last asked for each FHIR type."""
 
     member: str
     as_of: dict[str, Time]
 
     def words(self) -> str:
-        """Say how old the oldest part of the copy is."""
-        return f"{self.member} copies this file from its EHR, as of {min(self.as_of.values(), default='never')}."
+        """Return a message with the age of the oldest part of the copy."""
+        return f"{self.member} copies this chart from its EHR, as of {min(self.as_of.values(), default='never')}."

@@ -1,4 +1,4 @@
-"""Answers about the ledger itself: transactions, blocks, values of the state, and verification."""
+"""Responses about the ledger itself: transactions, blocks, values of the state, and verification."""
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -43,7 +43,7 @@ class Transaction(Struct, kw_only=True):
 
 
 class MemberSignature(Struct, kw_only=True):
-    """The signature that this node's member adds to a call."""
+    """The signature that this node's member adds to a transaction."""
 
     signature: Hex
 
@@ -103,7 +103,7 @@ class Progress(Struct, kw_only=True):
 
 
 class ProgressLine(Struct, kw_only=True):
-    """A line that a long job sends from time to time, before its report."""
+    """A JSON line that a long job sends from time to time, before its report."""
 
     progress: Progress
 
@@ -141,7 +141,7 @@ class RecordDamage(Struct, kw_only=True):
 
 
 class VaultReport(Struct, kw_only=True):
-    """The result of opening every record of a member."""
+    """The result of decrypting every record of a member."""
 
     ok: bool
     records: int
@@ -151,14 +151,14 @@ class VaultReport(Struct, kw_only=True):
 
 
 class ChangedSeal(Struct, kw_only=True):
-    """A seal whose lines in the access log no longer match the ledger."""
+    """A checkpoint (``seal``) whose entries in the access log no longer match the ledger."""
 
     seal: int
     why: str
 
 
 class AccessLogReport(Struct, kw_only=True):
-    """The result of comparing a member's access log with its seals on the ledger."""
+    """The result of comparing a member's access log with its checkpoints on the ledger."""
 
     ok: bool
     seals: int

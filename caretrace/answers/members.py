@@ -1,4 +1,4 @@
-"""Answers about members, their proposals and votes, and evidence against them."""
+"""Responses about members, their proposals and votes, and evidence against them."""
 
 import msgspec
 from msgspec import UNSET, Struct

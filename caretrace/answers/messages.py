@@ -1,4 +1,4 @@
-"""Answers about the messages between patients and hospitals: requests, their answers, and notices."""
+"""Responses about the messages between patients and hospitals: requests, their answers, and notices."""
 
 from msgspec import Struct
 
@@ -7,7 +7,7 @@ from caretrace.answers.officer import KnownPatient
 
 
 class PatientMessage(Struct, kw_only=True):
-    """A request of its ``author``, or without one a notice. Only the caller can open the ``sealed`` details.
+    """A request of its ``author``, or without one a notice. Only the caller can decrypt the ``sealed`` details.
 
     A request is ``due`` at a time, and has ``ended`` with an ``outcome``: ``agreed``, ``declined`` or ``withdrawn``.
     ``is_new``: the caller has not seen the notice or the answer.
@@ -31,7 +31,7 @@ class PatientMessage(Struct, kw_only=True):
 class PatientMessages(Struct, kw_only=True):
     """A person's messages, the newest first. Those of the ``unanswered`` members are missing, and ``more`` old ones.
 
-    ``withheld``: the caller gets no notices about the patient in the question.
+    ``withheld``: the caller gets no notices about the requested patient.
     """
 
     messages: list[PatientMessage]

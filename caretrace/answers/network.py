@@ -1,4 +1,4 @@
-"""Answers for watching a network: its newest blocks, and what one node has seen in the last hour."""
+"""Responses for watching a network: its newest blocks, and what one node has seen in the last hour."""
 
 from msgspec import UNSET, Struct
 
@@ -6,9 +6,10 @@ from caretrace.answers.fields import Hex, Omittable, Time
 
 
 class CallSummary(Struct, kw_only=True):
-    """A call without its people. ``member`` pays for it. ``done`` and ``refused`` count its records, or else itself.
+    """A transaction, without the people in it. ``member`` pays for it.
 
-    The vote of another member has no ``transaction`` if the caller may not request that.
+    ``done`` and ``refused`` count its records, or the transaction itself if it has none. The vote of another member has
+    no ``transaction`` if the caller may not request that.
     """
 
     transaction: Omittable[Hex] = UNSET
@@ -43,11 +44,11 @@ class BlockList(Struct, kw_only=True):
 
 
 class Sample(Struct, kw_only=True):
-    """The figures of one interval, which begins at ``time_ms``.
+    """The metrics of one interval, which begins at ``time_ms``.
 
-    ``calls`` counts the calls in its blocks. ``commit_ms`` is the longest time from accepting a request at this node to
-    storing its first call; null without one. ``lag`` is the most blocks that a validator or this node was behind; null
-    if the node was paused.
+    ``calls`` counts the transactions in its blocks. ``commit_ms`` is the longest time from accepting a request at this
+    node to storing its first transaction; null without one. ``lag`` is the most blocks that a validator or this node
+    was behind; null if the node was paused.
     """
 
     time_ms: int

@@ -1,4 +1,4 @@
-"""Answers for a hospital's privacy officer."""
+"""Responses for a hospital's privacy officer."""
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -8,7 +8,7 @@ from caretrace.answers.fields import Did, Hex, Omittable, Time
 
 
 class ComplaintNote(Struct, kw_only=True):
-    """A complaint, with the number that the hospital has given it, and who has noted it."""
+    """A complaint, with the number that the hospital has given it, and who has recorded it."""
 
     number: str
     note: str
@@ -20,7 +20,7 @@ class ComplaintNote(Struct, kw_only=True):
 class KnownPatient(Struct, kw_only=True):
     """A patient as the hospital knows them. ``id`` names them in requests; it is null if they are forgotten.
 
-    ``number`` is the one of their ``numbers`` that is likely the hospital's own, without its system.
+    ``number`` is the identifier among their ``numbers`` that is likely the hospital's MRN, without its system.
     """
 
     id: str | None
@@ -55,7 +55,7 @@ class FoundPatients(Struct, kw_only=True):
 
 
 class StaffAccount(Struct, kw_only=True):
-    """A person or a program in one source. ``key`` names the account in requests."""
+    """The account of a person or a service in one log source. ``key`` names the account in requests."""
 
     id: str
     source: str
@@ -72,7 +72,7 @@ class FoundAccounts(Struct, kw_only=True):
 
 
 class ListScope(Struct, kw_only=True):
-    """Which lines a list covers: those of a period, or all that came after a seal.
+    """Which access log entries a list covers: those of a period, or all that came after a checkpoint.
 
     ``is_pending``: it begins where the last review ended. ``listed`` is when a list of cases or of a review was made.
     """
@@ -108,7 +108,7 @@ class AccountSearch(Struct, kw_only=True):
 
 
 class AccountActivity(Struct, kw_only=True):
-    """What some accounts have looked at, and whom they have searched for; the newest first."""
+    """What some accounts have accessed, and whom they have searched for; the newest first."""
 
     accounts: list[StaffAccount]
     scope: ListScope
@@ -152,17 +152,18 @@ class PatientStay(Struct, kw_only=True):
 
 
 class CaseLook(UnusualLook, kw_only=True):
-    """A look of a case, with the person's ``department``, and the patient's stays around it."""
+    """An access of a privacy case, with the person's ``department``, and the patient's stays around it."""
 
     department: str
     stays: list[PatientStay]
 
 
 class OfficerCase(Struct, kw_only=True):
-    """Looks that belong together, the oldest first. ``open`` of its ``total`` looks have no verdict.
+    """A privacy case: related accesses, the oldest first. ``open`` of its ``total`` accesses have no verdict.
 
-    The ``kind`` is ``employee`` or ``many-patients`` for one person's looks, and ``colleague`` or ``many-people`` for
-    those at one patient. ``count`` are the people or patients that stand out, and ``usual`` is the others' median.
+    The ``kind`` is ``employee`` or ``many-patients`` for one person's accesses, and ``colleague`` or ``many-people``
+    for accesses to one patient. ``count`` are the people or patients that stand out, and ``usual`` is the others'
+    median.
     """
 
     case: str
@@ -181,7 +182,7 @@ class OfficerCase(Struct, kw_only=True):
 
 
 class ServiceDepartment(Struct, kw_only=True):
-    """A department whose ``people`` mostly look at other departments' patients. That explains these ``looks``."""
+    """A department whose ``people`` mostly access other departments' patients. That explains these ``looks``."""
 
     department: str
     people: int
@@ -189,9 +190,10 @@ class ServiceDepartment(Struct, kw_only=True):
 
 
 class OfficerCases(Struct, kw_only=True):
-    """The cases of a list: the open ones first, by weight. ``gaps`` counts the visits for which data was missing.
+    """A list of privacy cases: the open ones first, by weight.
 
-    While ``changes`` equals that of ``InboxCounts``, a new list would have the same looks.
+    ``gaps`` counts the visits for which data was missing. While ``changes`` equals that of ``InboxCounts``, a new list
+    would have the same accesses.
     """
 
     list_id: str
@@ -226,7 +228,7 @@ class ActingOfficer(Struct, kw_only=True):
 
 
 class ReviewFinding(Struct, kw_only=True):
-    """A verdict, with the look as the list showed it."""
+    """A verdict, with the access as the list showed it."""
 
     look: str
     verdict: str
@@ -270,7 +272,7 @@ class ReviewHistory(Struct, kw_only=True):
 
 
 class AffectedPatient(KnownPatient, kw_only=True):
-    """A patient whose data the accounts of a breach have reached."""
+    """A patient whose data the accounts of a breach have accessed."""
 
     first: Time
     last: Time
@@ -281,7 +283,7 @@ class AffectedPatient(KnownPatient, kw_only=True):
 
 
 class SourceCoverage(Struct, kw_only=True):
-    """Since when a source has delivered events, and when it last did."""
+    """Since when a log source has delivered events, and when it last did."""
 
     name: str
     since: Time
@@ -289,14 +291,14 @@ class SourceCoverage(Struct, kw_only=True):
 
 
 class KindCount(Struct, kw_only=True):
-    """How many patients' data of one kind was reached."""
+    """How many patients' data of one kind was accessed."""
 
     kind: str
     patients: int
 
 
 class BreachReport(Struct, kw_only=True):
-    """Whose data some accounts have reached, and the ``deadline`` of the notice."""
+    """Whose data some accounts have accessed, and the ``deadline`` of the breach notification."""
 
     hospital: str
     contact: str | None
@@ -315,7 +317,7 @@ class BreachReport(Struct, kw_only=True):
 
 
 class OfficerNote(Struct, kw_only=True):
-    """What an officer has looked at."""
+    """An audit entry of a privacy officer's own access: the accounts and patients that they have viewed."""
 
     time: Time
     officer: ActingOfficer
@@ -325,14 +327,14 @@ class OfficerNote(Struct, kw_only=True):
 
 
 class OfficerNotes(Struct, kw_only=True):
-    """The officers' looks in a period, the newest first."""
+    """The officers' accesses in a period, the newest first."""
 
     notes: list[OfficerNote]
     more: bool
 
 
 class OfficeSignature(Struct, kw_only=True):
-    """A call that the hospital's key has signed for the holder of an office."""
+    """A transaction that the hospital's key has signed for a user with a staff role (``office``)."""
 
     time: Time
     office: str
@@ -343,7 +345,7 @@ class OfficeSignature(Struct, kw_only=True):
 
 
 class OfficeSignatures(Struct, kw_only=True):
-    """The calls that were signed for offices in a period, the newest first."""
+    """The transactions that were signed for staff roles in a period, the newest first."""
 
     signatures: list[OfficeSignature]
     more: bool
@@ -363,7 +365,7 @@ class LogDelivery(Struct, kw_only=True):
 
 
 class LogDeliveries(Struct, kw_only=True):
-    """The imported files, the newest first, and the days that each source has delivered."""
+    """The imported files, the newest first, and the days that each log source has delivered."""
 
     deliveries: list[LogDelivery]
     total: int
@@ -371,14 +373,14 @@ class LogDeliveries(Struct, kw_only=True):
 
 
 class MarkedLines(Struct, kw_only=True):
-    """How many lines were ``marked`` as mistaken. The officer's ``own`` looks were not."""
+    """How many entries were ``marked`` as mistaken. The officer's ``own`` accesses were not."""
 
     marked: int
     own: int
 
 
 class StoredTables(Struct, kw_only=True):
-    """The numbers that were ``refused`` as other people's, and those that the log knows in another form."""
+    """The MRNs that were ``refused`` as other people's, and those that the log knows in another form."""
 
     refused: list[str]
     shortened: list[str]

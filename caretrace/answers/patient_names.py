@@ -1,4 +1,4 @@
-"""Answers about what a hospital knows of its patients: numbers, names, and files without a key."""
+"""Responses about a hospital's patient index: MRNs ("numbers"), names, and unclaimed charts ("files")."""
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -9,7 +9,7 @@ from caretrace.answers.trail import ActorNames
 
 
 class NumberComparison(Struct, kw_only=True):
-    """How a file's numbers compare with the known ones. The ``ignored`` ones identify nobody here."""
+    """How the MRNs in an imported file compare with the known ones. The ``ignored`` ones identify nobody here."""
 
     patient: Did
     standing: str
@@ -17,13 +17,13 @@ class NumberComparison(Struct, kw_only=True):
 
 
 class MatchingPatient(Struct, kw_only=True):
-    """The names and birth dates in a file fit this patient."""
+    """The patient who matches the names and birth dates in an imported file."""
 
     patient: Did
 
 
 class PatientIdentifiers(Struct, kw_only=True):
-    """A patient's DID, their ``id`` in this member's FHIR server, and their numbers."""
+    """A patient's DID, their ``id`` in this member's FHIR server, and their MRNs."""
 
     patient: Did
     id: str
@@ -31,7 +31,7 @@ class PatientIdentifiers(Struct, kw_only=True):
 
 
 class NumberMove(Struct, kw_only=True):
-    """A number was moved from one patient to another."""
+    """An MRN was moved from one patient to another."""
 
     from_: Did = msgspec.field(name="from")
     to: Did
@@ -41,7 +41,7 @@ class NumberMove(Struct, kw_only=True):
 
 
 class NumberHistory(Struct, kw_only=True):
-    """Whose number this is, and how it was moved between patients."""
+    """Whose MRN this is, and how it was moved between patients."""
 
     number: str
     patient: Did
@@ -68,7 +68,7 @@ class MoveProgress(Struct, kw_only=True):
 
 
 class PatientMatch(Struct, kw_only=True):
-    """A patient as a hospital knows them. ``exact``: the search has not only found something similar."""
+    """A patient as a hospital knows them. ``exact``: an exact match, not a fuzzy one."""
 
     patient: Did | None
     member: str
@@ -99,8 +99,8 @@ class PatientMatches(Struct, kw_only=True):
 class ForgottenName(Struct, kw_only=True):
     """A patient's name is removed, and with ``mail`` an e-mail address too.
 
-    ``kept_by`` are the other members that keep the request. Unless ``searches_done``, the node still works on the notes
-    of searches.
+    ``kept_by`` are the other members that keep the request. Unless ``searches_done``, the node is still erasing the
+    patient from the search log.
     """
 
     patient: Did | None
@@ -111,7 +111,7 @@ class ForgottenName(Struct, kw_only=True):
 
 
 class PatientSearchNote(ActorNames, kw_only=True):
-    """Who has searched for a patient, what they typed, and whom they ``found``."""
+    """A search log entry: who has searched for a patient, what they typed, and whom they ``found``."""
 
     time: Time
     actor: str
@@ -126,7 +126,7 @@ class PatientSearchNote(ActorNames, kw_only=True):
 
 
 class PatientSearchNotes(Struct, kw_only=True):
-    """Searches, the newest first. ``damaged`` counts the notes that cannot be read."""
+    """Searches, the newest first. ``damaged`` counts the log entries that cannot be read."""
 
     searches: list[PatientSearchNote]
     damaged: int
@@ -134,7 +134,7 @@ class PatientSearchNotes(Struct, kw_only=True):
 
 
 class FileRegistration(Struct, kw_only=True):
-    """The patient with some numbers. An ``unclaimed`` file has no key yet."""
+    """The patient with some MRNs. An ``unclaimed`` chart has no key yet."""
 
     patient: Did
     new: bool
@@ -142,7 +142,7 @@ class FileRegistration(Struct, kw_only=True):
 
 
 class IdentityCheckNote(Struct, kw_only=True):
-    """Who has checked that a ``key`` is the patient's or their guardian's, and by what."""
+    """Who has checked that a ``key`` is the patient's or their guardian's, and by what evidence."""
 
     key: Did
     evidence: str
@@ -151,7 +151,7 @@ class IdentityCheckNote(Struct, kw_only=True):
 
 
 class PatientFile(Struct, kw_only=True):
-    """Whether a file is unclaimed, and what its claim needs. Only an unclaimed one names its patient."""
+    """Whether a chart is unclaimed, and what its claim needs. Only an unclaimed one names its patient."""
 
     patient: Did
     name: str | None
@@ -163,15 +163,15 @@ class PatientFile(Struct, kw_only=True):
     objected: bool
     checks: list[IdentityCheckNote]
     pages: str | None = None
-    """The address of the pages on which patients claim a file."""
+    """The address of the pages on which patients claim a chart."""
     no_new_files: str | None = None
-    """The code with which this member refuses every new file without a key, such as that of this patient's child."""
+    """The code with which this member refuses every new chart without a key, such as that of this patient's child."""
     private_from_age: int | None = None
     """From this age on, this member closes a child's sensitive records to guardians."""
 
 
 class NewIdentityCheck(Struct, kw_only=True):
-    """The check of a patient's identity is noted."""
+    """The check of a patient's identity is recorded."""
 
     patient: Did
     by: str
@@ -179,7 +179,7 @@ class NewIdentityCheck(Struct, kw_only=True):
 
 
 class ObjectionStatus(Struct, kw_only=True):
-    """Whether the patient with a number has ``objected`` to a file without a key, and their file, if any."""
+    """Whether the patient with an MRN has ``objected`` to a chart without a key, and their chart, if any."""
 
     number: str
     objected: bool
@@ -187,13 +187,13 @@ class ObjectionStatus(Struct, kw_only=True):
     patient: Did | None
     unclaimed: bool
     closed: bool = False
-    """The objection closes an existing file."""
+    """The objection closes an existing chart."""
     kept_by: list[str] = []
     """The other members that keep this change, so that a restoration does not undo it."""
 
 
 class ObjectionNote(Struct, kw_only=True):
-    """The number of a patient who wants no file without a key, and who has noted that."""
+    """The MRN of a patient who wants no chart without a key, and who has recorded that."""
 
     number: str
     by: str
@@ -207,7 +207,7 @@ class ObjectionNotes(Struct, kw_only=True):
 
 
 class Freeze(Struct, kw_only=True):
-    """A frozen file. Only the ``member`` that froze it knows by whom and why, and who is ``not_told`` yet."""
+    """A frozen chart. Only the ``member`` that froze it knows by whom and why, and who is ``not_told`` yet."""
 
     patient: Did
     member: str
@@ -224,7 +224,7 @@ class Freezes(Struct, kw_only=True):
 
 
 class OtherFile(Struct, kw_only=True):
-    """A file that fitted the same search, with its hospital. ``separated_by`` has said that it is another person's."""
+    """A chart that is a possible match, with its hospital. ``separated_by`` has said that it is another person's."""
 
     patient: Did
     member: str
@@ -232,7 +232,7 @@ class OtherFile(Struct, kw_only=True):
 
 
 class OtherFileList(Struct, kw_only=True):
-    """The files that may be the same person's, and the hospitals that have not compared yet."""
+    """The charts that may be the same person's, and the hospitals that have not compared yet."""
 
     patient: Did
     files: list[OtherFile]

@@ -1,4 +1,4 @@
-"""Answers about patients and practitioners: who they are, who acts for them, and their keys."""
+"""Responses about patients and practitioners: who they are, who acts for them, and their keys."""
 
 from msgspec import UNSET, Struct
 
@@ -47,7 +47,7 @@ class Succession(Struct, kw_only=True):
 
 
 class MovedPractitioner(Struct, kw_only=True):
-    """Somebody who has changed hospital. These ``consents`` and ``scopes`` wait for the patient's yes."""
+    """Somebody who has changed hospital. These ``consents`` and ``scopes`` wait for the patient's confirmation."""
 
     practitioner: Did
     before: str
@@ -150,7 +150,7 @@ class RepresentedPage(Struct, kw_only=True):
 
 
 class PatientLink(Struct, kw_only=True):
-    """A sealed link to another DID of the patient. ``other`` is that DID, if the patient has told this member."""
+    """An encrypted link to another DID of the patient. ``other`` is that DID, if the patient told this member."""
 
     link: Id
     time: Time
@@ -176,9 +176,9 @@ class RecoveryProgress(Struct, kw_only=True):
 
 
 class KeyBackup(Struct, kw_only=True):
-    """A patient's key, sealed with one unlock method.
+    """A patient's key, encrypted with one unlock method.
 
-    This node saw the box added on the kind of device ``made_on``, and last fetched at ``used_s`` on ``used_on``.
+    This node saw the backup added on the kind of device ``made_on``, and last fetched at ``used_s`` on ``used_on``.
     Each is null if the node does not know it.
     """
 

@@ -1,4 +1,4 @@
-"""The form of an error."""
+"""The body of an error response."""
 
 from msgspec import UNSET, Struct
 
@@ -6,7 +6,7 @@ from caretrace.answers.fields import Hex, Omittable
 
 
 class Problem(Struct, kw_only=True):
-    """A refused request (RFC 9457). ``code`` is stable, and ``detail`` gives the reason in words.
+    """A refused request (RFC 9457). ``code`` is stable, and ``detail`` is the error message.
 
     ``field`` names the wrong argument, ``hint`` says what to try, and ``transaction`` is the one that it is about. Some
     codes add more members.

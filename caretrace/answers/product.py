@@ -1,4 +1,4 @@
-"""Answers about medicines and devices: verdicts, stock, shipments, recalls, quarantines and implants."""
+"""Responses about medicines and devices: verdicts, stock, shipments, recalls, quarantines and implants."""
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -9,7 +9,7 @@ NAME_CHARS_MAX = 200
 
 
 class Product(Struct, kw_only=True):
-    """What a member calls a product. The ledger knows only its GTIN."""
+    """A member's name for a product. The ledger knows only its GTIN."""
 
     gtin: str
     name: str
@@ -32,7 +32,7 @@ class CatalogChanges(Struct, kw_only=True):
 
 
 class SubmittedAct(Struct, kw_only=True):
-    """One call that a product act has submitted, and the holding or the quarantine that it creates."""
+    """One transaction of a supply chain operation, and the holding or the quarantine that it creates."""
 
     transaction: Hex
     holding: Id | None
@@ -40,7 +40,7 @@ class SubmittedAct(Struct, kw_only=True):
 
 
 class SubmittedActs(Struct, kw_only=True):
-    """The calls of a product act."""
+    """The transactions of a supply chain operation."""
 
     calls: list[SubmittedAct]
 
@@ -87,7 +87,7 @@ class Gs1Responder(Struct, kw_only=True):
 class PackVerdict(Gs1Responder, kw_only=True):
     """Whether a pack may be used: the ``verdict`` is ``genuine``, or says why not.
 
-    ``answer`` is the code of the sentence for people. Only the member that has the pack gets ``holder`` and
+    ``answer`` is the code of the message to display. Only the member that has the pack gets ``holder`` and
     ``history``. ``data`` is the result for GS1's messages.
     """
 
@@ -262,12 +262,12 @@ class QuarantineList(Struct, kw_only=True):
 
 
 class CounterVerdict(Struct, kw_only=True):
-    """What a pharmacist may do with a scanned pack. ``answer`` is the code of the sentence for them.
+    """What a pharmacist may do with a scanned pack. ``answer`` is the code of the message to display.
 
     A pack that this member has ``given`` out also says by whom, and whether that is ``reported`` to the ledger.
     If it has no serial number, ``handover`` names that act. ``expiry`` is from the barcode, and ``expires`` from the
-    ledger. ``unconfirmed`` says that the number belongs to an implant, for which a release up to 0.5.0 may have chosen
-    it.
+    ledger. ``unconfirmed`` says that the serial number belongs to an implant, for which a release up to 0.5.0 may have
+    chosen it.
     """
 
     answer: str
@@ -298,9 +298,9 @@ class CustodyStep(Struct, kw_only=True):
 
 
 class Custody(Struct, kw_only=True):
-    """Who had a pack, the manufacturer first. Packs without serial numbers may have come on several ``ways``.
+    """A pack's chain of custody, the manufacturer first. Packs without serial numbers may have several ``ways``.
 
-    Only the member that has a pack knows its way. Others get no way, but the ``manufacturer``.
+    Only the member that has a pack knows its route. Others get only the ``manufacturer``.
     """
 
     manufacturer: str
@@ -372,7 +372,7 @@ class RecallNotice(Struct, kw_only=True):
 
 
 class UnreportedPack(Struct, kw_only=True):
-    """A pack that was given out, and that the ledger does not know of yet or has refused."""
+    """A pack that was dispensed, and that the ledger does not know of yet or has refused."""
 
     gtin: str
     serial: str | None

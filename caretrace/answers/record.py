@@ -1,4 +1,4 @@
-"""Answers about records: what the ledger knows of them, corrections, erasures, and filing."""
+"""Responses about records: their metadata on the ledger, corrections, erasures, and ingestion ("filing")."""
 
 from datetime import datetime
 
@@ -11,8 +11,8 @@ from caretrace.answers.gaps import EhrCopy, RecordGap
 class Record(Struct, kw_only=True):
     """One version of a record. ``erasure`` is the status of its erasure, if the patient has asked for that.
 
-    ``waits_until`` is when it opens for the patient, if it waits at this member. ``entered_in_error``: a correction
-    says that it should never have been there. Lists leave out the ``transaction`` that registered it.
+    ``waits_until`` is when the patient can read it, if this member delays its release. ``entered_in_error``: a
+    correction says that it should never have been there. Lists leave out the ``transaction`` that registered it.
     """
 
     record: Id
@@ -41,7 +41,7 @@ class Record(Struct, kw_only=True):
 
     @property
     def id(self) -> str:
-        """Its id, as a new record has it."""
+        """The record's id, under the same name as in ``NewRecord``."""
         return self.record
 
     @property
@@ -51,14 +51,14 @@ class Record(Struct, kw_only=True):
 
     @property
     def opens_at(self) -> datetime | None:
-        """When it opens for the patient, if it waits."""
+        """When the patient can read the record, if its release is delayed."""
         return moment_in(self.waits_until)
 
 
 class RecordPage(Struct, kw_only=True):
     """A page of a patient's records, the newest first. ``next`` is ``before`` of the next page.
 
-    ``withheld``: a delegate gets only some records. The first page says if the file is ``incomplete``, and how old
+    ``withheld``: a delegate gets only some records. The first page says if the chart is ``incomplete``, and how old
     the ``ehr_copies`` are.
     """
 
@@ -108,7 +108,7 @@ class RecordOverview(Struct, kw_only=True):
 
 
 class RecordRelease(Struct, kw_only=True):
-    """A waiting record is now open to its patient."""
+    """A record whose release was delayed is now readable by its patient."""
 
     record: Id
     released: bool
@@ -133,7 +133,7 @@ class CopyProgress(Struct, kw_only=True):
 class Correction(Struct, kw_only=True):
     """A patient's request to correct a record: ``open``, ``corrected`` or ``refused``.
 
-    The reasons are null unless they were sealed to this node's member.
+    The reasons are null unless they were encrypted to this node's member.
     """
 
     record: Id
@@ -167,7 +167,7 @@ class MemberRemoval(Struct, kw_only=True):
 
 
 class HolderAnswer(Struct, kw_only=True):
-    """A holder's ``answer`` to an erasure: ``destroyed``, ``retained`` because of a law, or none yet."""
+    """A record holder's ``answer`` to an erasure: ``destroyed``, ``retained`` because of a law, or none yet."""
 
     member: str
     answer: str | None
@@ -221,11 +221,11 @@ class ErasurePage(Struct, kw_only=True):
 
 
 class FiledRecord(Struct, kw_only=True):
-    """What came of one content. If nothing was stored, there is no ``transaction``.
+    """The result of ingesting one document. If nothing was stored, there is no ``transaction``.
 
-    ``answer`` says what the content is to its record, such as ``different``, ``corrected`` or ``same``. ``first`` is
-    the lasting id of the record, and ``candidates`` are the records that a question is about. ``status`` is
-    the outcome of the transaction, if the request has waited for it.
+    ``answer`` says how the document relates to its record, such as ``different``, ``corrected`` or ``same``. ``first``
+    is the record's stable id. ``candidates`` are the possible records if the match is ambiguous. ``status`` is the
+    outcome of the transaction, if the request has waited for it.
     """
 
     answer: str = ""
@@ -244,7 +244,7 @@ class FiledRecord(Struct, kw_only=True):
 
 
 class FiledRecords(Struct, kw_only=True):
-    """What came of several contents, in their order."""
+    """The results of ingesting several documents, in their order."""
 
     records: list[FiledRecord]
 
@@ -257,13 +257,13 @@ class StoredFiling(Struct, kw_only=True):
 
 
 class RightFiling(StoredFiling, kw_only=True):
-    """How a record should be filed."""
+    """The categories, date and sensitivity labels that a record should have."""
 
     sensitivities: list[str]
 
 
 class MisfiledRecord(Struct, kw_only=True):
-    """A record whose filing does not match its content. ``wrong`` names what must be corrected."""
+    """A record whose metadata does not match its content. ``wrong`` names what must be corrected."""
 
     record: Id
     patient: Did
@@ -277,7 +277,7 @@ class MisfiledRecord(Struct, kw_only=True):
 
 
 class UnreadableRecord(Struct, kw_only=True):
-    """A record that a review could not open."""
+    """A record that a review could not read."""
 
     record: Id
     code: str
@@ -295,7 +295,7 @@ class MisfiledPage(Struct, kw_only=True):
 
 
 class MixedUpRecord(Struct, kw_only=True):
-    """A record that is doubled, merged or wrongly replaced. ``sure``: the node can correct it by itself."""
+    """A record that is duplicated, merged or wrongly replaced. ``sure``: the node can correct it by itself."""
 
     record: Id
     kind: str

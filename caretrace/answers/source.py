@@ -1,4 +1,4 @@
-"""Answers about the source: how a hospital's node reads its EHR."""
+"""Responses about the synchronisation of charts from a hospital's EHR (the "source")."""
 
 from msgspec import Struct
 
@@ -12,7 +12,7 @@ SourceGap = RecordGap
 class SourceStatus(Struct, kw_only=True):
     """The EHR, and why it cannot be read if there is an ``outage``. ``mllp`` is where the node takes its messages.
 
-    ``followed`` files are kept in step. ``waiting`` files are not copied yet, the oldest since ``delay_seconds``.
+    ``followed`` charts are kept in sync. ``waiting`` charts are not copied yet, the oldest since ``delay_seconds``.
     """
 
     fhir: str | None
@@ -27,7 +27,7 @@ class SourceStatus(Struct, kw_only=True):
 
 
 class SourceProblem(Struct, kw_only=True):
-    """An ``entry`` of the EHR that a file lacks, or a refused message. ``candidates`` are the records of a question."""
+    """An EHR ``entry`` that a chart lacks, or a refused message. ``candidates`` are the records that it may match."""
 
     patient: Did | None
     number: str | None
@@ -46,7 +46,7 @@ class SourceProblems(Struct, kw_only=True):
 
 
 class SourceFile(Struct, kw_only=True):
-    """How far a patient's file is copied: the types that are ``left``, and the ``failure`` of the last try."""
+    """How far a patient's chart is copied: the types that are ``left``, and the ``failure`` of the last try."""
 
     patient: Did
     number: str
@@ -57,9 +57,10 @@ class SourceFile(Struct, kw_only=True):
 
 
 class ExportedPatient(Struct, kw_only=True):
-    """What came of one patient of an export. ``results`` counts the node's answers, such as ``different``.
+    """The result of importing one patient from an EHR export.
 
-    ``standing`` is ``linked`` or ``registered``. Without a ``patient``, it is the code of the reason.
+    ``results`` counts the ingest results, such as ``different``. ``standing`` is ``linked`` or ``registered``. Without
+    a ``patient``, it is the code of the reason.
     """
 
     patient: Did | None

@@ -1,4 +1,4 @@
-"""Answers about a node itself: its status, its health, and the hospitals that it knows."""
+"""Responses about a node itself: its status, its health, and the hospitals that it knows."""
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -45,7 +45,7 @@ class ProtocolVersions(Struct, kw_only=True):
 
 
 class Duty(Struct, frozen=True):
-    """Something that operators must do. ``kind`` is stable, and ``what`` and ``do`` are words."""
+    """An operator alert. ``kind`` is a stable code, ``what`` describes the problem, and ``do`` the remedy."""
 
     kind: str
     what: str

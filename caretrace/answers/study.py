@@ -1,4 +1,4 @@
-"""Answers about studies, and about patients' part in research."""
+"""Responses about studies, and about patients' part in research."""
 
 from msgspec import UNSET, Struct
 
@@ -72,7 +72,7 @@ class EthicsBoards(Struct, kw_only=True):
 
 
 class StudyResult(Struct, kw_only=True):
-    """A finding that a study has returned. Only its patient can open the ``pointer``."""
+    """A finding that a study has returned. Only its patient can decrypt the ``pointer``."""
 
     sha256: Hex
     pointer: Hex
@@ -87,7 +87,7 @@ class StudyResultPage(Struct, kw_only=True):
 
 
 class Participation(Struct, kw_only=True):
-    """A patient's current or past part in a study. Only sealed rules have ``pulled`` and ``admitted``."""
+    """A patient's current or past part in a study. Only encrypted rules have ``pulled`` and ``admitted``."""
 
     study: Id
     patient: Did
@@ -103,7 +103,7 @@ class Participation(Struct, kw_only=True):
 
 
 class ResearchRule(Struct, kw_only=True):
-    """A patient's research rule: ``set`` or ``ended``. Its terms are null if it is sealed from this reader."""
+    """A patient's research rule: ``set`` or ``ended``. Its terms are null if this reader cannot decrypt it."""
 
     status: str
     permission: str | None = None
@@ -119,14 +119,14 @@ class ResearchRule(Struct, kw_only=True):
 
 
 class Withdrawal(Struct, kw_only=True):
-    """A patient with a sealed rule has left a study."""
+    """A patient with an encrypted rule has left a study."""
 
     study: Id
     time: Time | None
 
 
 class SealedChoices(Struct, kw_only=True):
-    """The ``member`` to which a rule is sealed, and whether this reader has ``opened`` all of it."""
+    """The ``member`` to which a rule is encrypted, and whether this reader has ``opened`` all of it."""
 
     member: str
     opened: bool
@@ -136,7 +136,8 @@ class SealedChoices(Struct, kw_only=True):
 class PatientResearch(Struct, kw_only=True):
     """A patient's research rule and open studies.
 
-    ``wrongly_matched`` are the studies for which the hospital has signed a ticket that the sealed rule does not permit.
+    ``wrongly_matched`` are the studies for which the hospital has signed a ticket that the encrypted rule does not
+    permit.
     """
 
     patient: Did
@@ -147,27 +148,27 @@ class PatientResearch(Struct, kw_only=True):
 
 
 class ChoiceSecret(Struct, kw_only=True):
-    """The secret of one of a patient's choices, sealed to the reader."""
+    """The secret of one of a patient's choices, encrypted to the reader."""
 
     commitment: Hex
     sealed: Hex
 
 
 class ChoiceSecrets(Struct, kw_only=True):
-    """The secrets of a patient's sealed choices."""
+    """The secrets of a patient's encrypted choices."""
 
     secrets: list[ChoiceSecret]
 
 
 class StudyTicket(Struct, kw_only=True):
-    """Whether the ledger names a participant, or else the answer of their hospital, sealed to the researcher."""
+    """Whether the ledger names a participant, or else the response of their hospital, encrypted to the researcher."""
 
     is_named: bool
     sealed: Hex | None
 
 
 class SealedCohort(Struct, kw_only=True):
-    """The hospitals' lists of participants, sealed to the researcher, and the hospitals that did not answer."""
+    """The hospitals' lists of participants, encrypted to the researcher, and the hospitals that did not answer."""
 
     sealed: list[Hex]
     missing: list[str]
@@ -180,6 +181,6 @@ class ExportHospitals(Struct, kw_only=True):
 
 
 class SealedExportStep(Struct, kw_only=True):
-    """A hospital's signed answer for one step of an export, sealed to the researcher."""
+    """A hospital's signed response for one step of an export, encrypted to the researcher."""
 
     sealed: Hex

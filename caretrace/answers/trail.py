@@ -1,4 +1,4 @@
-"""The lines of audit trails."""
+"""The entries ("lines") of audit trails."""
 
 from datetime import datetime
 
@@ -9,7 +9,7 @@ from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
 
 
 class ActorNames(Struct, kw_only=True):
-    """Who acted, in words. A field is null if the hospital's staff list lacks it, or was not fetched yet.
+    """The actor's display names. A field is null if the hospital's staff list lacks it, or was not fetched yet.
 
     ``ask`` is the hospital's contact for questions. ``logged_in``: the hospital keeps the practitioner's key, and
     signed for them.
@@ -23,16 +23,16 @@ class ActorNames(Struct, kw_only=True):
 
 
 class ResearchTerms(Struct, kw_only=True):
-    """The terms of a patient's research rule that let a study in."""
+    """The terms of a patient's research rule that permit a study."""
 
     permission: str
     modifiers: list[str]
 
 
 class TrailLine(ActorNames, kw_only=True):
-    """Who did or tried what. ``actor`` is a DID or a member, and ``outcome`` is ``ok`` or ``refused``.
+    """An audit trail entry. ``actor`` is a DID or a member, and ``outcome`` is ``ok`` or ``refused``.
 
-    The ``action`` decides which other fields a line has: see docs/spec/contracts/audit.md.
+    The ``action`` decides which other fields an entry has: see docs/spec/contracts/audit.md.
     """
 
     time: Time
@@ -100,10 +100,10 @@ class TrailLine(ActorNames, kw_only=True):
 
 
 class TrailPage(Struct, kw_only=True):
-    """A page of a trail, the oldest line first. ``next`` is ``after`` of the next page.
+    """A page of a trail, the oldest entry first. ``next`` is ``after`` of the next page.
 
     ``height`` and ``time`` are those of the newest block, by which permits and emergencies expire. ``withheld``: a
-    delegate gets only some lines.
+    delegate gets only some entries.
     """
 
     entries: list[TrailLine]

@@ -1,4 +1,4 @@
-"""Answers about the treatments that hospitals have declared."""
+"""Responses about the treatments that hospitals have declared."""
 
 from msgspec import Struct
 
