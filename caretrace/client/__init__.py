@@ -1,14 +1,14 @@
 """The client of a node: it signs, sends, verifies and decrypts. It prints nothing, and asks nobody.
 
-``caretrace.api`` and the commands both call these modules.
+``caretrace.api`` and the commands both use these modules.
 
 Subjects: ``people``, ``consents`` (with ``provisions``), ``records``, ``reading`` (with ``fetching`` and
 ``many_reads``), ``emergencies``, ``trail`` (with ``trail_lines``), ``receipts``, ``events``.
 
 A ``session`` has a node (``locator``, ``http``), a ``wallet``, and the network that both belong to. A long-lived client
-gets one for each operation from ``sessions``. ``writing`` carries out a ``Call``: ``sending`` signs it, the ``outbox``
-keeps it, and ``resending`` repeats it until the ledger has decided. ``lookup`` resolves names and ids. Whatever fails
-raises one of ``errors``. Notes and progress go to the caller's ``feedback``.
+gets one for each operation from ``sessions``. ``writing`` commits a ``PreparedTransaction``: ``sending`` signs it, the
+``outbox`` keeps it, and ``resending`` repeats it until the ledger has decided. ``lookup`` resolves names and ids.
+Whatever fails raises one of ``errors``. Notes and progress go to the caller's ``feedback``.
 
 ``trail_lines.py`` is a link to ``cli/trail_lines.py``, which auditors copy. A wheel has the file in both places.
 """

@@ -1,4 +1,4 @@
-"""Makes the calls that grant and end consents and exclusions."""
+"""Makes the transactions that grant and end consents and exclusions."""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -47,7 +47,7 @@ def grant_call(
     records_max: int | None,
     with_names: bool,
 ) -> Call[NewConsent]:
-    """Return the call that grants a consent. Without ``patient``, it is the signer's own.
+    """Return the transaction that grants a consent. Without ``patient``, it is the signer's own.
 
     Raises:
         CareTraceError: it names nobody or no purpose, or a name or code is unknown.
@@ -73,7 +73,7 @@ def grant_call(
 def exclusion_call(
     session: Session, options: ConsentOptions, *, patient: str | None, signer: str | None, emergency: bool
 ) -> Call[NewConsent]:
-    """Return the call that sets an exclusion.
+    """Return the transaction that sets an exclusion.
 
     Raises:
         CareTraceError: a name or code is unknown.
@@ -93,7 +93,7 @@ def exclusion_call(
 
 
 def revocation_call(session: Session, consent: str, signer: str | None) -> Call[str]:
-    """Return the call that ends a consent. Its result is the consent's id.
+    """Return the transaction that ends a consent. Its result is the consent's id.
 
     Raises:
         CareTraceError: there is no such consent.
@@ -107,7 +107,7 @@ def revocation_call(session: Session, consent: str, signer: str | None) -> Call[
 
 
 def end_of_exclusion_call(session: Session, exclusion: str, signer: str | None) -> Call[str]:
-    """Return the call that ends an exclusion. Its result is the exclusion's id.
+    """Return the transaction that ends an exclusion. Its result is the exclusion's id.
 
     Raises:
         CareTraceError: there is no such exclusion.
@@ -121,7 +121,7 @@ def end_of_exclusion_call(session: Session, exclusion: str, signer: str | None) 
 
 
 def _end_of(receipt: Receipt) -> datetime | None:
-    """Return the end that was signed. If the call repeats an earlier one, that is the earlier one's."""
+    """Return the end that was signed. If the transaction repeats an earlier one, that is the earlier one's."""
     end_s = receipt.proven.transaction.arguments.provision.period.end
     return None if end_s is None else moment_of(end_s * 1000)
 

@@ -1,4 +1,4 @@
-"""Opens an emergency (break-glass access), and finds the patient's other files."""
+"""Opens an emergency (break-glass access), and finds the patient's other charts."""
 
 import time
 from collections.abc import Iterable, Iterator
@@ -48,11 +48,11 @@ def open_already(session: Session, practitioner: bytes, patient: bytes, named: t
 
 
 def _sealed(session: Session, practitioner: bytes, patient: bytes, text: str) -> tuple[SealedWords, ...]:
-    """Seal words to the patient, and to every member that is informed of an emergency about them.
+    """Encrypt the justification to the patient, and to every member that is informed of an emergency about them.
 
     If only the practitioner's own member knows the patient, another one judges: if possible one that treats patients.
     """
-    # Imported late: it loads `cryptography`, which only sealing needs.
+    # Imported late: it loads `cryptography`, which only encryption needs.
     from caretrace.keys.encryption import SealError, Words, seal_words
 
     known = person_of(session, encode_did(patient), only_keys=True)
@@ -90,8 +90,9 @@ class EmergencyAccess:
     Attributes:
         told: the patient's DID, and the members that the ledger has informed.
         was_open: the practitioner had opened it before, so nothing was sent.
-        other_files: the patient's other DIDs, as the node says; None if it did not answer. This emergency does not open
-            them, and allergies may be noted there.
+        other_files: the patient's other DIDs, as the node says; None if it did not answer. This emergency does not
+        cover
+            them, and allergies may be recorded there.
     """
 
     id: str
@@ -131,10 +132,12 @@ def emergency_categories(codes: Iterable[str]) -> tuple[str, ...]:
 def emergency_call(
     session: Session, key: Key, patient: bytes, reason: str, categories: tuple[str, ...], words: str
 ) -> Call[EmergencyAccess]:
-    """Return the call that opens an emergency. Its words are sealed to the patient and the informed members.
+    """Prepare the transaction that opens an emergency.
+
+    The justification (``words``) is encrypted to the patient and the informed members.
 
     Raises:
-        CareTraceError: the words are missing or too long.
+        CareTraceError: the justification is missing or too long.
     """
     if not words and session.status.protocol.version >= 1:
         # The ledger would refuse it too, but some seconds later.
@@ -156,5 +159,5 @@ def naming_a_second(session: Session, practitioner: bytes) -> Iterator[None]:
 
 
 def linked_files(session: Session, case: str) -> LinkedFiles:
-    """Return the patient's other files that a hospital knows, because an allergy may be noted there."""
+    """Return the patient's other charts that a hospital knows, because an allergy may be recorded there."""
     return session.node.get(LINKED_FILES.path(case=case), LinkedFiles)

@@ -72,15 +72,15 @@ def hint_for(code: str) -> str:
 
 
 class CareTraceError(Exception):
-    """An error with a stable code, the reason in words, and what to try.
+    """An error with a stable code, a message, and a hint on what to try.
 
     As with ``OSError``, the constructor returns the subclass that belongs to the code.
 
     Attributes:
-        code: such as ``consent.denied``. Programs can rely on it; the words of ``message`` and ``hint`` may change.
-        field: the part of the call that is wrong.
-        transaction: the id of the call, if it was signed. Unless it was refused, it may still be committed.
-        receipt: the bytes of the verified receipt, if the ledger has refused the call in a block.
+        code: such as ``consent.denied``. Programs can rely on it; the wording of ``message`` and ``hint`` may change.
+        field: the part of the transaction that is wrong.
+        transaction: the id of the transaction, if it was signed. Unless it was refused, it may still be committed.
+        receipt: the bytes of the verified receipt, if the ledger has refused the transaction in a block.
         facts: further fields, which depend on the code.
     """
 
@@ -115,7 +115,7 @@ class CareTraceError(Exception):
         self.facts = facts or {}
 
     def for_programs(self, message: str | None = None, hint: str | None = None) -> Self:
-        """Set the words for users of the library, which name its arguments instead of a command's options."""
+        """Set the message and hint for library users, which name its arguments instead of a command's options."""
         self._in_library = (message, hint)
         return self
 
@@ -136,7 +136,7 @@ class CareTraceError(Exception):
 
 
 class UsageError(CareTraceError):
-    """An argument is invalid, or names nothing that can be meant."""
+    """An argument is invalid, or cannot be resolved."""
 
 
 class UnreachableError(CareTraceError):
@@ -152,11 +152,11 @@ class NotFoundError(CareTraceError):
 
 
 class VerificationError(CareTraceError):
-    """A receipt, a proof or a content is invalid. Do not rely on this node's answer."""
+    """A receipt, a proof or a content is invalid. Do not rely on this node's response."""
 
 
 class NotCommittedError(CareTraceError):
-    """The ledger has not decided on a call in time. It may still be committed."""
+    """The ledger has not decided on a transaction in time. It may still be committed."""
 
 
 _CLASSES: dict[Exit, type[CareTraceError]] = {
@@ -188,7 +188,7 @@ def lower_errors() -> tuple[type[Exception], ...]:
 
 @contextmanager
 def coded_errors() -> Iterator[None]:
-    """Raise those exceptions as ``CareTraceError``, so that a program has one class to catch."""
+    """Raise the exceptions of ``coded_error_types`` as ``CareTraceError``, so that a program has one class to catch."""
     try:
         yield
     except lower_errors() as error:

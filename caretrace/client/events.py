@@ -55,7 +55,7 @@ def follow_blocks(node: Node, after: int, form: type[B], patience_s: float) -> I
 
 
 def _messages(node: Node, after: int | None, form: type[B]) -> Iterator[B | None]:
-    """Yield the block of each server-sent event that has one, and None for other signs of life."""
+    """Yield the block of each server-sent event that has one, and None for other events, such as keep-alives."""
     headers = {} if after is None else {"Last-Event-ID": str(after)}
     fields: dict[bytes, bytes] = {}
     for line in lines_of(node.stream("GET", EVENT_STREAM.path(), headers)):

@@ -17,7 +17,7 @@ class Feedback:
     """Logs notes as warnings of the logger ``caretrace.client``, and shows no progress. Subclass it to show them."""
 
     def note(self, text: str) -> None:
-        """Tell the user something that is no error."""
+        """Show the user a notice that is not an error."""
         # Imported late, because the commands print their notes.
         import logging
 

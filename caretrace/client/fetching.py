@@ -1,4 +1,4 @@
-"""Fetches a record's ciphertext, also over a line that breaks.
+"""Fetches a record's ciphertext, and resumes after a broken connection.
 
 The ciphertext is stored in a private, hidden file beside the output file, and is decrypted only when it is complete.
 A later read of the same record to the same folder continues where this one stopped, even with another permit.
@@ -83,12 +83,12 @@ def fetch_ciphertext(node: Node, access: str, file: IO[bytes], patience_s: float
 
 
 def fetch_copy(node: Node, record: str, patience_s: float, *, anew: bool = False, unit: str = "MiB") -> Json:
-    """Have a node fetch a copy of a record for its member, with the same retries. Return the node's answer.
+    """Have a node fetch a copy of a record for its member, with the same retries. Return the node's response.
 
     ``anew`` fetches the copy again, to replace a damaged one. The progress line counts in ``unit``.
 
     Raises:
-        CareTraceError: as for ``fetch``.
+        CareTraceError: as for ``fetch_ciphertext``.
     """
     path, said = COPY_RECORD.path(record=record), Json()
     fetched = 0
@@ -147,7 +147,7 @@ def asked_again(ask: Callable[[], T], patience_s: float) -> T:
 
 
 def _append(node: Node, path: str, file: IO[bytes], progress: Meter) -> bool:
-    """Append the data of one answer to the file; return whether the file is complete."""
+    """Append the data of one response to the file; return whether the file is complete."""
     have = file.seek(0, os.SEEK_END)
     with node.rest(path, have) as rest:
         if rest.start != have:

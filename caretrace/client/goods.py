@@ -1,4 +1,4 @@
-"""Has a node act on its member's goods."""
+"""Submits supply chain operations ("acts") on the goods of the node's member."""
 
 import time
 from dataclasses import dataclass
@@ -14,9 +14,9 @@ from caretrace.operations.goods import ACT, FORMS, Form
 
 @dataclass(frozen=True)
 class GoodsAct:
-    """The receipts of an act's calls. ``holding`` is the id of its series, container or shipment.
+    """The receipts of a supply chain operation. ``holding`` is the id of its series, container or shipment.
 
-    An implant whose serial number is unknown is noted only at the node, and has no receipt.
+    An implant whose serial number is unknown is recorded only at the node, and has no receipt.
     """
 
     receipts: tuple[Receipt, ...] = ()
@@ -25,13 +25,13 @@ class GoodsAct:
 
 
 def submit_act(session: Session, name: str, wish: Form | Json) -> list[SubmittedAct]:
-    """Have the node sign and submit the calls of an act. The ledger may still refuse them."""
+    """Have the node sign and submit the transactions of an operation. The ledger may still refuse them."""
     session.require_same_network()
     return session.node.post(ACT.path(act=name), wish, SubmittedActs).calls
 
 
 def carry_out_act(session: Session, act: Form) -> GoodsAct:
-    """Submit an act, and verify the receipt of each of its calls."""
+    """Submit an operation, and verify the receipt of each of its transactions."""
     name = next((name for name, form in FORMS.items() if type(act) is form), None)
     if name is None:
         forms = ", ".join(each.__name__ for each in FORMS.values())

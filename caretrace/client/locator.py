@@ -202,7 +202,7 @@ def _read_testnet(folder: Path, data: bytes) -> Testnet:
 def pid_holding(pid_file: Path) -> int | None:
     """Return the process that holds the lock on a pid file; None if none does.
 
-    The number alone is not enough, because after a crash another program may have it.
+    The pid alone is not enough, because after a crash another program may have it.
     """
     try:
         with pid_file.open("rb") as file:

@@ -122,18 +122,18 @@ def _search(session: Session, text: str, noun: str, code: str, hint: str | None 
 
 
 def find_acting(session: Session, who: str | None, signer: str | None) -> tuple[Key, str, bytes | None]:
-    """Return the signing key, the patient's DID, and for a delegate the patient as the call must name them."""
+    """Return the signing key, the patient's DID, and for a delegate the patient as the transaction must name them."""
     key = session.only_key(signer or who)
-    # An empty name, as from an unset variable, must not turn a delegate's call into one about themselves.
+    # An empty name, as from an unset variable, must not turn a delegate's transaction into one about themselves.
     patient = encode_did(key.did) if who is None else find_did(session, who)
     return key, patient, None if patient == encode_did(key.did) else parse_did(patient)
 
 
 def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, Json]:
-    """Return the answer to an operation, with all pages of a list. The fields are the node's: a newer one has more.
+    """Return the response to an operation, with all pages of a list. The raw JSON also has newer nodes' fields.
 
     Raises:
-        CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
+        CareTraceError: the node is not reachable, refused the request, or sent an invalid response.
     """
     method, _, template = operation.name.partition(" ")
     if method == "POST" and not operation.in_url:
@@ -152,7 +152,7 @@ def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, J
 
 
 def entries_of(session: Session, operation: Operation[Q, Any], question: Q, entry: type[A]) -> Iterator[tuple[A, Json]]:
-    """Yield each entry of a list with its fields. Unlike ``ask``, it fetches a page only when that is needed."""
+    """Yield each entry of a list with its fields. Unlike ``call_operation``, it fetches pages lazily."""
     assert operation.pages, "the operation answers with a list"
     path, query = _path_and_query(operation.name.removeprefix("GET "), question)
     for fields in session.node.entries(path, *operation.pages, **query):
@@ -186,12 +186,12 @@ def current_members(session: Session) -> list[Member]:
 
 
 def fetch_all(session: Session, path: str, name: str, cursor: str = "before", **query: object) -> Json:
-    """Fetch every page of a list, and return the answer of the first page with all entries under ``name``.
+    """Fetch every page of a list, and return the response of the first page with all entries under ``name``.
 
     ``cursor`` is the query argument for the ``next`` value of the previous page. Nodes of 0.1.0 send a single page.
 
     Raises:
-        CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
+        CareTraceError: the node is not reachable, refused the request, or sent an invalid response.
     """
     fields = session.node.get(path, Json, **query)
     entries, following = part_of(fields, name, list[Json]), fields.pop("next", None)
@@ -241,6 +241,6 @@ def said_long_ago(time_ms: int, genesis: Genesis) -> str:
     if age_s <= 2 * genesis.parameters.idle_block_s:
         return ""
     return (
-        f"this is what stood {age_s // 60} minutes ago, and it may have changed since: ask the node of another member. "
-        "If all say so, this machine's clock is wrong, or the network stands still (caretrace status)"
+        f"this proof is {age_s // 60} minutes old, and the state may have changed: ask the node of another member. "
+        "If all say so, this machine's clock is wrong, or the network commits no blocks (caretrace status)"
     )

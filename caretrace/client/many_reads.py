@@ -1,4 +1,4 @@
-"""Reads many records. Up to 64 of one patient at one hospital share a permit, an answer and a confirmation.
+"""Reads many records. Up to 64 of one patient at one hospital share a permit, a response and a confirmation.
 
 Each record is still checked separately, as by ``read_record``. Before protocol version 2, each is also requested
 separately. The ledger is not asked for records that it would refuse.
@@ -53,7 +53,7 @@ from caretrace.protocol.transaction import sign_body, transaction_id
 _READS_AT_ONCE = 6
 """The number of requests to run at once: fewer than a node answers at once for one person."""
 _MANY_READS_SINCE = 2
-"""The first protocol version in which one call can request several records."""
+"""The first protocol version in which one transaction can request several records."""
 # Read these records one by one. Either the custodian lacks the record and another hospital may have a copy, or the
 # patient has too many consents for one decision.
 _BY_ITSELF = {"record.not_held", "record.damaged", "access.too_many"}
@@ -80,7 +80,7 @@ class Readings(list[Reading]):
     __slots__ = ("failed",)
 
     def __init__(self, readings: Iterable[Reading] = (), failed: dict[str, CareTraceError] | None = None) -> None:
-        """Keep both."""
+        """Store the successful reads, and the errors of the others."""
         super().__init__(readings)
         self.failed = failed or {}
 
@@ -120,7 +120,7 @@ class ManyReads:
         try:
             checked = self._session.node.post(CHECK_READ.path(), question, ReadsCheck)
         except CareTraceError as error:
-            # A node of an older release does not know this question. The ledger then decides about all records.
+            # A node of an older release does not know this request. The ledger then decides about all records.
             return {} if error.code == "request.invalid" else dict.fromkeys(records, _failed(error))
         return {each.record: CareTraceError(each.code, each.message, hint=each.hint) for each in checked.refused}
 
@@ -198,7 +198,7 @@ class ManyReads:
         except CareTraceError as error:
             if error.transaction != transaction:
                 raise
-            # Check the node's answer against the receipt.
+            # Check the node's response against the receipt.
             await_commit(session, transaction, started)
             raise
         return await_commit(session, transaction, started), answer
@@ -246,7 +246,7 @@ def read_into_memory(
     for patient in dict.fromkeys(each.patient for each in known.values()):
         own = (each for each in known.values() if each.patient == patient)
         results.update(reads.read([WantedRecord(each.record, each.custodian, each.newest) for each in own]))
-    # Attack: a node leaves a record out of its answer. ``read`` then requests it by itself, so each has a result.
+    # Attack: a node leaves a record out of its response. ``read`` then requests it by itself, so each has a result.
     ordered = {record: results[record] for record in ids}
     return Readings(
         (
@@ -259,7 +259,7 @@ def read_into_memory(
 
 
 def _batches(wanted: Sequence[WantedRecord]) -> Iterator[Sequence[WantedRecord]]:
-    """Yield the records that one call can request: they have the same custodian."""
+    """Yield the records that one transaction can request: they have the same custodian."""
     by_custodian = attrgetter("custodian")
     for _, group in groupby(sorted(wanted, key=by_custodian), by_custodian):
         records = list(group)

@@ -1,7 +1,7 @@
-"""A wallet's outbox: signed calls, kept and sent again until the ledger has decided on them.
+"""A wallet's outbox: signed transactions, kept and sent again until the ledger has decided on them.
 
-``writing`` puts a call here before it sends it. ``resending`` sends what still waits. ``caretrace outbox`` lists,
-sends and drops the calls by hand. docs/spec/wallet.md has the format.
+``writing`` puts a transaction here before it sends it. ``resending`` sends what still waits. ``caretrace outbox``
+lists, sends and drops the transactions by hand. docs/spec/wallet.md has the format.
 """
 
 import fcntl
@@ -29,15 +29,15 @@ _RENEWED_AFTER = 1 / 4
 
 
 class KeptCall(msgspec.Struct, frozen=True, dict=True, kw_only=True):
-    """A signed call, and what is known about it.
+    """A signed transaction, and what is known about it.
 
     Attributes:
-        name: the name of its file, which sorts by age and stays when the call is signed again.
+        name: the name of its file, which sorts by age and stays when the transaction is signed again.
         signer: the DID of the person who signed; empty if only a member did.
         is_sponsored: a member's node signed last.
         asked_s: when the user gave the command.
         awaited_until_s: until when other commands leave it to the one that signed it; 0 once that one has given up.
-        reason: why it has failed, or why it still waits; in words.
+        reason: why it has failed, or why it still waits, as a message.
         decided_s: when a command found that it is done or has failed.
     """
 
@@ -63,7 +63,7 @@ class KeptCall(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
     @property
     def call(self) -> Value:
-        """The call's arguments."""
+        """The transaction's payload."""
         call: Value = self.transaction.arguments
         return call
 
@@ -74,21 +74,21 @@ class KeptCall(msgspec.Struct, frozen=True, dict=True, kw_only=True):
 
 
 class Outbox:
-    """Stores one private file for each call. Several commands may use it at once."""
+    """Stores one private file for each transaction. Several commands may use it at once."""
 
     def __init__(self, folder: Path) -> None:
-        """Use a folder, which is created when the first call is stored."""
+        """Use a folder, which is created when the first transaction is stored."""
         self.folder = folder
         self.unreadable: list[Path] = []
         """The files that ``calls`` has skipped: they are damaged, or come from a later release."""
 
     def calls(self) -> list[KeptCall]:
-        """Return all calls, the oldest first."""
+        """Return all transactions, the oldest first."""
         self.unreadable = []
         return [kept for path in sorted(self.folder.glob("*.call")) if (kept := self._read(path))]
 
     def add(self, new: KeptCall) -> KeptCall:
-        """Store a call durably and return it. If it repeats a stored call, return that one instead.
+        """Store a transaction durably and return it. If it repeats a stored transaction, return that one instead.
 
         It replaces earlier tries that have failed.
 
@@ -106,7 +106,7 @@ class Outbox:
             return new
 
     def overtaken_by(self, end: KeptCall) -> list[KeptCall]:
-        """Return the earlier delegations that a call ends. They may land after it, because it is urgent."""
+        """Return the earlier delegations that ``end`` ends. It is urgent, so they may be committed after it."""
         if not isinstance(end.call, EndDelegation):
             return []
         ended = (encode_did(end.call.patient), end.call.delegate)
@@ -116,7 +116,7 @@ class Outbox:
         ]
 
     def change(self, kept: KeptCall, changed: Callable[[KeptCall], KeptCall | None]) -> KeptCall | None:
-        """Change a stored call, or remove it if ``changed`` returns None. Return what is stored afterwards.
+        """Change a stored transaction, or remove it if ``changed`` returns None. Return what is stored afterwards.
 
         Nothing changes if another command has signed it again or removed it since it was read.
 
@@ -137,7 +137,7 @@ class Outbox:
             return new
 
     def remove(self, kept: KeptCall) -> None:
-        """Remove a call, as ``change`` does."""
+        """Remove a transaction, as ``change`` does."""
         self.change(kept, lambda _: None)
 
     def _path(self, kept: KeptCall) -> Path:
@@ -173,17 +173,18 @@ class Outbox:
 
 
 def new_call_name() -> str:
-    """Return a name for a call that sorts after the earlier ones."""
+    """Return a name for a transaction that sorts after the earlier ones."""
     return f"{time.time_ns():020}-{os.getpid()}"
 
 
 def _repeated_by(new: KeptCall, stored: list[KeptCall]) -> KeptCall | None:
-    """Return the stored call that a new one repeats; None if the new one must be sent as well."""
+    """Return the stored transaction that a new one repeats; None if the new one must be sent as well."""
     can_pass = True
     for earlier in reversed(stored):
         if not _is_same_signer(earlier, new) or earlier.state == "failed":
             continue
-        # Only a call that is known to be late makes its repetition look like a second try. Exclusions never double.
+        # Only a transaction that is known to be late makes its repetition look like a second try. Exclusions never
+        # double.
         if _is_same(earlier, new) and (earlier.is_late or isinstance(new.call, Exclude)):
             return earlier if can_pass or isinstance(new.call, Grant | Exclude) else None
         # After "ben leaves" and "ben joins", another "ben leaves" is new. Among restrictions, the order is irrelevant.
@@ -192,12 +193,12 @@ def _repeated_by(new: KeptCall, stored: list[KeptCall]) -> KeptCall | None:
 
 
 def _is_same_signer(earlier: KeptCall, new: KeptCall) -> bool:
-    """Return whether two calls have the same signer and the same paying member."""
+    """Return whether two transactions have the same signer and the same paying member."""
     return earlier.signer == new.signer and earlier.transaction.body.payer == new.transaction.body.payer
 
 
 def _is_same(earlier: KeptCall, new: KeptCall) -> bool:
-    """Return whether two calls come from the same command. ``--until 90d`` means a later time when it is repeated."""
+    """Return whether two transactions come from the same command, although a relative ``--until`` has moved."""
     first, second = earlier.call, new.call
     if not isinstance(first, Grant | Exclude) or not isinstance(second, Grant | Exclude):
         return type(first) is type(second) and first == second

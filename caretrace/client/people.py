@@ -29,7 +29,7 @@ def linked_dids(session: Session, did: str) -> dict[str, str | None]:
 
 
 def opened_links(session: Session, did: str, who: str) -> list[tuple[PatientLink, str | None]]:
-    """Return a patient's links, each with the other DID if the key of ``who`` opens it."""
+    """Return a patient's links, each with the other DID if the key of ``who`` decrypts it."""
     from caretrace.keys.encryption import read_link
 
     standing = ask(session, LINKS, OfPatient(did))[0].links
@@ -54,7 +54,7 @@ class Registration:
 
 
 def registration_call(key: Key) -> Call[Registration]:
-    """Return the call that registers a patient at the node's member."""
+    """Return the transaction that registers a patient at the node's member."""
 
     def result(receipt: Receipt) -> Registration:
         return Registration(encode_did(receipt.event(PatientRegistered).patient), receipt)
@@ -63,7 +63,7 @@ def registration_call(key: Key) -> Call[Registration]:
 
 
 def enrolment_call(session: Session, who: str, role: str, from_s: int | None, until_s: int) -> Call[Registration]:
-    """Return the call that enrols a practitioner at the node's member; without ``from_s``, from now on.
+    """Return the transaction that enrols a practitioner at the node's member; without ``from_s``, from now on.
 
     Raises:
         CareTraceError: the end is before the start.
@@ -74,6 +74,6 @@ def enrolment_call(session: Session, who: str, role: str, from_s: int | None, un
 
     starts_s = int(time.time()) - _CLOCK_S if from_s is None else from_s
     if until_s < starts_s:
-        raise usage_error("--until lies before --from").for_programs("until= lies before start=")
+        raise usage_error("--until is before --from").for_programs("until= is before start=")
     key = session.key(who)
     return Call(key, EnrolPractitioner(key.file.public["sealing"], role, starts_s, until_s), result, is_sponsored=True)

@@ -65,7 +65,7 @@ def provision_of(
         CareTraceError: a code, name or record is unknown, or the end is before the start.
     """
     if options.from_s is not None and options.until_s is not None and options.until_s < options.from_s:
-        raise usage_error("--until lies before --from").for_programs("until= lies before start=")
+        raise usage_error("--until is before --from").for_programs("until= is before start=")
     version = session.status.protocol.version
     categories = tuple(category(code, version) for code in options.categories)
     draft = Provision(
@@ -268,7 +268,7 @@ def with_tags(
 def _ask_keeper(
     session: Session, patient: str, draft: Provision, signer: Callable[[], Key], *, is_exclusion: bool
 ) -> tuple[Provision, tuple[str, ...]]:
-    # Imported late: it loads `cryptography`, which only sealing needs.
+    # Imported late: it loads `cryptography`, which only encryption needs.
     from caretrace.keys import encryption
 
     keeper, chain_id = session.node.get(LABEL_KEEPER.path(), LabelKeeper, patient=patient), session.genesis.chain_id
@@ -282,7 +282,7 @@ def _ask_keeper(
         said = session.node.post_msgpack(SEAL_LABEL_RULE.path(), sealed, SealedLabelRule, patient=patient)
         answer = encryption.open_answer(question, from_hex(said.answer))
     except encryption.SealError:
-        detail = f"the node's answer about the labels is not from {keeper.member}; nothing was signed"
+        detail = f"the node's response about the labels is not from {keeper.member}; nothing was signed"
         hint = f"use the node of {keeper.member}"
         raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED, hint=hint) from None
     if answer.all_shut:
@@ -302,7 +302,7 @@ def _ask_others(
             if not error.code.startswith("labels."):
                 raise
     away.hint = (
-        "only rules with labels need the patient's hospital. To shut somebody out until it is back, "
+        "only rules with labels need the patient's hospital. To exclude somebody until it is back, "
         "use caretrace consent exclude --to WHO, for all records or with --record or --category"
     )
     raise away

@@ -40,12 +40,12 @@ class Receipt:
 
     @property
     def method(self) -> str:
-        """The name of the call, such as ``consent.grant``."""
+        """The transaction's method, such as ``consent.grant``."""
         return self.proven.transaction.body.method
 
     @property
     def status(self) -> str:
-        """``ok``, or the code with which the ledger has refused the call."""
+        """``ok``, or the code with which the ledger has refused the transaction."""
         return self.proven.outcome.code
 
     @property
@@ -64,18 +64,18 @@ class Receipt:
         return self.proven.signers
 
     def events_of(self, kind: type[E]) -> list[E]:
-        """Return all events of one kind in the outcome; a call for several records has one for each."""
+        """Return all events of one kind in the outcome; a transaction for several records has one for each."""
         return [event for event in single_events(self.proven.outcome) if isinstance(event, kind)]
 
     def event(self, kind: type[E]) -> E:
         """Return the first event of this kind in the outcome.
 
         Raises:
-            CareTraceError: there is none, so the outcome comes from a version that this program does not know.
+            CareTraceError: there is none, so the outcome comes from a version that this release does not know.
         """
         for event in self.events_of(kind):
             return event
-        detail = f"the outcome does not say {kind.__name__}"
+        detail = f"the outcome has no {kind.__name__} event"
         raise CareTraceError("receipt.unexpected", detail, exit_code=Exit.UNVERIFIED)
 
 

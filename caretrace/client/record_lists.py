@@ -1,4 +1,4 @@
-"""Lists a patient's records with what the list lacks, and waits for hospitals that are copying from their EHRs."""
+"""Lists a patient's records with the gaps in the list, and waits for hospitals that are copying from their EHRs."""
 
 import time
 from collections.abc import Iterable
@@ -22,7 +22,7 @@ class RecordList(list[Record]):
     """A patient's records, the newest first.
 
     Attributes:
-        incomplete: what the list lacks. It is empty if the list is complete.
+        incomplete: the gaps in the list. It is empty if the list is complete.
         ehr_copies: when the hospitals that copy from an EHR last asked it.
         withheld: some records may be hidden from the delegate or guardian who asks.
     """
@@ -44,7 +44,7 @@ class Listing(NamedTuple):
     is_withheld: bool
 
     def notes(self) -> list[str]:
-        """Say what the list lacks."""
+        """Return a message for each gap in the list."""
         return ["Some records may be hidden from you."] * self.is_withheld + notes_on(self.gaps)
 
 
@@ -60,7 +60,7 @@ def fields_of(gaps: list[RecordGap], ehr_copies: list[EhrCopy], *, is_withheld: 
 
 
 def will_pass(gaps: Iterable[RecordGap]) -> bool:
-    """Tell whether a later try may get more."""
+    """Return whether any gap is temporary, so that a retry may get more records."""
     return any(each.cause in (*_ARRIVING, "unreachable") for each in gaps)
 
 
@@ -72,7 +72,7 @@ def list_records(session: Session, patient: str, **query: object) -> Listing:
 
 
 def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[RecordGap]:
-    """Begin an export: wait while hospitals copy the file from their EHRs. Return what is still missing.
+    """Begin an export: wait while hospitals copy the chart from their EHRs. Return what is still missing.
 
     The waiting ends if no further type arrives within the session's timeout.
     """

@@ -51,7 +51,7 @@ def deposit(
 
 @dataclass(frozen=True)
 class NewRecord:
-    """A record that the ledger has registered. ``guesses`` say what the node has guessed when it filed the content."""
+    """A record that the ledger has registered. ``guesses`` describe the metadata that the node has inferred."""
 
     id: str
     guesses: tuple[str, ...]
@@ -62,7 +62,7 @@ def registered(receipt: Receipt, deposited: FiledRecord) -> NewRecord:
     """Return the record that a receipt registers.
 
     Raises:
-        CareTraceError: it is another record than the node's answer named.
+        CareTraceError: it is another record than the node's response named.
     """
     made = {event.record for event in receipt.events_of(RecordRegistered)}
     made |= {event.record for event in receipt.events_of(RecordAmended)}
@@ -73,7 +73,7 @@ def registered(receipt: Receipt, deposited: FiledRecord) -> NewRecord:
 
 
 def follow_move(record: str, work: Callable[[str], T]) -> tuple[T, str]:
-    """Do something with a record. If its custodian has filed it again, use the new id, and return a note about that."""
+    """Run ``work`` on a record. If its custodian has ingested it again, use the new id, and return a notice too."""
     try:
         return work(record), ""
     except CareTraceError as error:
@@ -81,4 +81,4 @@ def follow_move(record: str, work: Callable[[str], T]) -> tuple[T, str]:
         if not IdKind.RECORD.is_id(new):
             raise
     # The ledger does not have the old id, so nothing proves this.
-    return work(new), f"The node says that {record} was filed again, and is now {new}."
+    return work(new), f"The node says that {record} was ingested again, and is now {new}."

@@ -1,7 +1,7 @@
-"""Sends the calls of an outbox again until the ledger has decided on them, and describes them for their user.
+"""Resends the outbox's transactions until the ledger has decided on them, and describes them to the user.
 
-A call must count once. So an exclusion or a grant is signed again only if the first can never be committed: the node
-has a block that is later than its expiry, and does not have the call.
+A transaction must take effect only once. So an exclusion or a grant is signed again only if the first can never be
+committed: the node has a block that is later than its expiry, and does not have the transaction.
 """
 
 import time
@@ -39,13 +39,13 @@ _EXPIRED = "it has expired"
 
 
 def is_refused(error: CareTraceError) -> bool:
-    """Return whether the node has refused a call itself, so that it is useless to send the same one again."""
+    """Return whether the node has refused the transaction itself, so that resending it is useless."""
     is_about_call = error.code.partition(".")[0] in ("tx", "bytes", "member", "signature")
     return is_about_call and error.code not in ("tx.not_committed", "tx.replayed")
 
 
 class Resending:
-    """Takes the next step for calls in the outbox. Each method returns the call as it is stored afterwards."""
+    """Retries the transactions in the outbox. Each method returns the entry as it is stored afterwards."""
 
     def __init__(self, session: Session, *, may_ask: bool) -> None:
         """Use a command's node and wallet; ``may_ask`` allows asking for a passphrase."""
@@ -54,12 +54,12 @@ class Resending:
         self._may_ask = may_ask
 
     def advance(self, kept: KeptCall, *, insisted: Value | None = None) -> KeptCall:
-        """Look a call up, send it if the ledger does not have it, and sign it again if it is a restriction.
+        """Look a transaction up, send it if the ledger does not have it, and sign it again if it is a restriction.
 
         Other calls are signed again only if the user has asked for it: ``insisted`` has the arguments to sign then.
 
         Raises:
-            CareTraceError: the node is not reachable, or cannot take the call now.
+            CareTraceError: the node is not reachable, or cannot take the transaction now.
             ReceiptError: its receipt does not verify.
         """
         proven = self._proven(kept.id)
@@ -75,7 +75,7 @@ class Resending:
             return self._after_refusal(kept, error, insisted)
 
     def send(self, kept: KeptCall, lifetime_s: int = LASTING_S) -> KeptCall:
-        """Send a call. If this computer's clock is far ahead of the node's, sign it again with a shorter life.
+        """Send a transaction. If this computer's clock is far ahead of the node's, sign it again with a shorter life.
 
         Raises:
             CareTraceError: the node is not reachable, or refuses it.
@@ -90,7 +90,7 @@ class Resending:
         return self._note(kept, "")
 
     def wait(self, kept: KeptCall, wait_s: float) -> KeptCall:
-        """Wait for the commit of a call that was sent.
+        """Wait for the commit of a transaction that was sent.
 
         Raises:
             CareTraceError, ReceiptError: as for ``advance``.
@@ -103,7 +103,7 @@ class Resending:
         return status_of(self._session).ready
 
     def still_counts(self, kept: KeptCall) -> bool:
-        """Return whether a call that is done still has its effect, and a receipt that answers its repetition.
+        """Return whether a committed transaction is still in effect, and has a receipt for a repeated command.
 
         Raises:
             CareTraceError: it is a consent or exclusion in force, and this node does not have the receipt.
@@ -123,7 +123,7 @@ class Resending:
         if wants_again and not isinstance(kept.call, Grant | Exclude):
             # If the first is committed after all, the ledger refuses the second, or it changes nothing.
             return self._sign_again(kept)
-        # A replaced key cannot sign in any later block, so its call need not expire first.
+        # A replaced key cannot sign in any later block, so its transaction need not expire first.
         is_over = error.code != "tx.expired" or self._has_passed(kept, makes_block=wants_again)
         # Only now does "not found" prove something. The state has every consent, also where old blocks are missing.
         if (proven := self._proven(kept.id)) is not None:
@@ -139,7 +139,7 @@ class Resending:
         return self._end(kept, "failed", f"{_EXPIRED}, and this node has not found it on the ledger")
 
     def _has_passed(self, kept: KeptCall, *, makes_block: bool) -> bool:
-        """Return whether the node has a block that is later than a call's expiry.
+        """Return whether the node has a block that is later than a transaction's expiry.
 
         An idle network makes no blocks. With ``makes_block``, the signer revokes a consent that does not exist: the
         ledger refuses that in a new block.
@@ -198,7 +198,7 @@ class Resending:
                 raise
 
     def _status_of_consent(self, kept: KeptCall) -> str:
-        """Return the status of the consent or exclusion that a call makes; empty if there is none."""
+        """Return the status of the consent or exclusion that a transaction makes; empty if there is none."""
         try:
             made = _made_by(kept)
             return self._session.node.get(CONSENT.path(consent=made), Consent).status if made else ""
@@ -218,7 +218,7 @@ class Resending:
         outcome = proven.outcome
         if outcome.code == "ok":
             return self._end(kept, "done")
-        # Imported late, because most calls are accepted.
+        # Imported late, because most transactions are accepted.
         from caretrace.protocol.refusals import NOTHING_TO_DO, explain, refusal_of
 
         if is_lasting(kept.call) and refusal_of(outcome.code).hint == NOTHING_TO_DO:
@@ -240,13 +240,13 @@ class Resending:
 
 
 def _made_by(kept: KeptCall) -> str:
-    """Return the id of the consent or exclusion that a call makes; empty for other calls."""
+    """Return the id of the consent or exclusion that a transaction makes; empty for other transactions."""
     things: dict[type[Value], IdKind] = {Grant: IdKind.CONSENT, Exclude: IdKind.EXCLUSION}
     thing = things.get(type(kept.call))
     return thing.id(derived_id(kept.transaction.id)) if thing else ""
 
 
-# --- Waiting calls before other work: sending them first, and describing them -----------------------------------------
+# --- Sending pending transactions before other work, and describing them ----------------------------------------------
 
 
 NOT_YET = "not yet in force"
@@ -258,12 +258,12 @@ _REMEMBERED_S = 7 * 86_400
 
 
 def send_before_command(session: Session) -> None:
-    """Send the calls that earlier commands have left, and tell the user what became of them."""
+    """Send the transactions that earlier commands have left, and tell the user what became of them."""
     outbox, now_s = Outbox(session.wallet.outbox), time.time()
     calls = outbox.calls()
     due = [kept for kept in calls if kept.state == "waiting" and kept.awaited_until_s < now_s]
     chosen = sorted(due, key=lambda kept: not is_lasting(kept.call))[:_CALLS_BEFORE_A_COMMAND]
-    notes = [f"cannot read {path}: if it holds a call, that call is not sent" for path in outbox.unreadable]
+    notes = [f"cannot read {path}: if it holds a transaction, that is not sent" for path in outbox.unreadable]
     try:
         sent = send_all(session, [kept for kept in due if kept in chosen], _WAIT_BEFORE_A_COMMAND_S)
         notes += [_status_sentence(session, kept) for kept in sent if kept.is_late or kept.state != "done"]
@@ -271,20 +271,20 @@ def send_before_command(session: Session) -> None:
             if kept.state == "waiting" and not kept.is_late:
                 outbox.change(kept, lambda old: replace(old, awaited_until_s=0))
         for kept in [*calls, *sent]:
-            # A call that is done stays only to recognise a repeated command.
+            # A transaction that is done stays only to recognise a repeated command.
             is_needless = kept.state == "done" and not kept.is_late and not isinstance(kept.call, Exclude)
             if is_needless or (kept.state != "waiting" and kept.decided_s + _REMEMBERED_S < now_s):
                 outbox.remove(kept)
     except OSError as error:
         notes.append(f"cannot write {outbox.folder}: {error.strerror}")
     if len(due) > len(chosen):
-        notes.append(f"{len(due) - len(chosen)} more calls wait: {outbox_command(session, 'send')}")
+        notes.append(f"{len(due) - len(chosen)} more transactions are pending: {outbox_command(session, 'send')}")
     for note in notes:
         session.feedback.note(note)
 
 
 def look_up_recent(session: Session) -> None:
-    """Find out whether the calls are committed that ``send_before_command`` skips, such as those with --no-wait."""
+    """Check whether the transactions that ``send_before_command`` skips, as after --no-wait, are committed."""
     recent = [kept for kept in open_calls(session.wallet) if kept.state == "waiting" and not kept.is_late]
     with session.view.lifted():
         send_all(session, recent, 0)
@@ -293,7 +293,7 @@ def look_up_recent(session: Session) -> None:
 def send_all(
     session: Session, calls: Sequence[KeptCall], wait_s: float, *, may_ask: bool = False, insists: bool = False
 ) -> list[KeptCall]:
-    """Send calls, wait for their commits if the node is ready, and return them. Each says why it still waits.
+    """Send transactions, wait for their commits if the node is ready, and return them. Pending ones have a ``reason``.
 
     Raises:
         CareTraceError: the user has interrupted it.
@@ -302,7 +302,8 @@ def send_all(
 
     def tried(kept: KeptCall, wait_until: float | None = None) -> KeptCall:
         try:
-            # Attack, by mistake: a hospital learns that two DIDs are one patient, because one sends the other's call.
+            # Attack, by mistake: a hospital learns that two DIDs are one patient, because one sends the other's
+            # transaction.
             if session.caller not in (None, kept.signer):
                 return replace(kept, reason="over the network, only its signer sends it: --node https://NAME@HOST")
             session.require_same_network()
@@ -321,7 +322,7 @@ def send_all(
         except (KeyFileError, ReceiptError, EpochError) as error:
             return replace(kept, reason=str(error))
         except OSError as error:
-            # A full disk or a read-only wallet must not hold up the other calls.
+            # A full disk or a read-only wallet must not hold up the other transactions.
             return replace(kept, reason=f"this may be out of date: cannot write the wallet ({error.strerror})")
         return kept
 
@@ -331,7 +332,7 @@ def send_all(
 
 
 def _status_sentence(session: Session, kept: KeptCall) -> str:
-    """Say whether a call is in force, and what the user can do if it is not."""
+    """Say whether a transaction is in force, and what the user can do if it is not."""
     what, reason = describe_call(session.wallet, kept), f"; {kept.reason}" if kept.reason else ""
     if kept.state == "done":
         return f"now in force: {what}{reason}"
@@ -342,7 +343,7 @@ def _status_sentence(session: Session, kept: KeptCall) -> str:
 
 
 def what_happens_next(kept: KeptCall) -> str:
-    """Say what becomes of a call that was not committed in time."""
+    """Say what becomes of a transaction that was not committed in time."""
     until = rfc3339(kept.transaction.body.not_after_s * 1000)
     kept_here = "Your wallet keeps it, and your next command sends it again."
     if is_lasting(kept.call) or isinstance(kept.call, Grant):
@@ -358,7 +359,7 @@ def outbox_command(session: Session, words: str) -> str:
 
 
 def describe_call(wallet: Wallet, kept: KeptCall) -> str:
-    """Describe a call in a few words, with its signer."""
+    """Describe a transaction in a few words, with its signer."""
     signer = wallet.shown(kept.signer) if kept.signer else kept.transaction.body.payer
     return f"{_what(wallet, kept)}, signed by {signer}"
 
@@ -419,12 +420,12 @@ def _what(wallet: Wallet, kept: KeptCall) -> str:
 
 
 def open_calls(wallet: Wallet) -> list[KeptCall]:
-    """Return the calls that wait or have failed."""
+    """Return the transactions that wait or have failed."""
     return [kept for kept in Outbox(wallet.outbox).calls() if kept.state != "done"]
 
 
 def is_about(kept: KeptCall, patient: str, consents: Container[object]) -> bool:
-    """Return whether a call is about a patient, or about one of the ids of their consents and exclusions."""
+    """Return whether a transaction is about a patient, or about one of the ids of their consents and exclusions."""
     match call := kept.call:
         case Revoke() if IdKind.CONSENT.id(call.consent) in consents:
             return True
@@ -435,7 +436,7 @@ def is_about(kept: KeptCall, patient: str, consents: Container[object]) -> bool:
 
 
 def call_fields(wallet: Wallet, kept: KeptCall) -> dict[str, Any]:
-    """Return a call as fields for programs."""
+    """Return the JSON fields of an outbox entry."""
     return {
         "transaction": kept.id,
         "status": kept.state,

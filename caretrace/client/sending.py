@@ -1,9 +1,9 @@
-"""Makes a call ready for the ledger, signs it, and hands it to the node.
+"""Makes a transaction ready for the ledger, signs it, and hands it to the node.
 
-Some calls need a step before they are sent: a check of the network's protocol version, a text that is sealed for its
-readers, or a second signer. Commands of several subjects share these steps.
+Some transactions need a step before they are sent: a check of the network's protocol version, a text that is encrypted
+for its readers, or a second signer. Commands of several subjects share these steps.
 
-Most commands use ``writing``, which also keeps the call in the ``outbox`` and waits for its receipt.
+Most commands use ``writing``, which also keeps the transaction in the ``outbox`` and waits for its receipt.
 """
 
 import secrets
@@ -51,13 +51,13 @@ LIFETIME_S = 600
 
 
 def sign(session: Session, key: Key | None, call: Value, *, sponsored: bool, lifetime_s: int | None = None) -> bytes:
-    """Return the envelope of a call that a person's keys sign, or the node's member, or both in this order.
+    """Return the envelope of a transaction that a person's keys sign, or the node's member, or both in this order.
 
-    ``sponsored`` calls are signed last, and paid, by the member whose node is used. Others are paid by the member that
-    registered or enrolled the person.
+    ``sponsored`` transactions are signed last, and paid, by the member whose node is used. Others are paid by the
+    member that registered or enrolled the person.
 
     Raises:
-        CareTraceError: the node does not know the person, or refuses to sponsor the call.
+        CareTraceError: the node does not know the person, or refuses to sponsor the transaction.
     """
     secret = session.open(key)["signing"] if key else None
     signers = [key.signing_key] if key else []
@@ -87,10 +87,10 @@ def make_body(
     arguments: Value,
     lifetime_s: int = LIFETIME_S,
 ) -> bytes:
-    """Encode a call for its signers; it can be committed for ``lifetime_s``, or as long as the user waits.
+    """Encode a transaction for its signers; it can be committed for ``lifetime_s``, or as long as the user waits.
 
     Raises:
-        CareTraceError: the network's protocol version does not have this call.
+        CareTraceError: the network's protocol version does not have this transaction.
     """
     if since := METHODS[method].since:
         require_protocol(session, since)
@@ -106,7 +106,7 @@ def _sponsor(session: Session, body: bytes, signatures: Sequence[bytes]) -> byte
 
 
 def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
-    """Send a signed call to the node.
+    """Send a signed transaction to the node.
 
     Raises:
         CareTraceError: the node refused it; the code says why.
@@ -142,11 +142,11 @@ def naming(transaction: str) -> Iterator[None]:
         raise
 
 
-# --- Calls that require a later protocol version ----------------------------------------------------------------------
+# --- Transactions that require a later protocol version ---------------------------------------------------------------
 
 
 class Programs:
-    """What a node knows of the programs in the network: its own, and those of its peers."""
+    """The releases and protocol versions that a node and its peers support."""
 
     def __init__(self, status: Status) -> None:
         """Read a node's status. Without a ``release`` it runs 0.1.0, which does not know upgrades."""
@@ -182,12 +182,12 @@ def require_protocol(session: Session, version: int) -> None:
     """Refuse a command that the network's protocol version does not support yet, before anything is signed.
 
     Raises:
-        CareTraceError: as for ``Programs.require``.
+        CareTraceError: as for ``ProtocolSupport.require``.
     """
     Programs(status_of(session)).require(version)
 
 
-# --- Calls with a sealed text -----------------------------------------------------------------------------------------
+# --- Transactions with an encrypted text ------------------------------------------------------------------------------
 
 
 def seal_text(
@@ -200,14 +200,14 @@ def seal_text(
     people: Iterable[str],
     members: Iterable[str],
 ) -> tuple[SealedWords, ...]:
-    """Seal a text by ``speaker`` about a patient, so that only these people (DIDs as text) and members can open it.
+    """Encrypt a text by ``speaker`` about a patient to these people (DIDs as text) and members.
 
     ``option`` is the command-line option that contains the text.
 
     Raises:
         CareTraceError: the text is empty or too long, or the node does not know one of the people.
     """
-    # Imported late: it loads `cryptography`, which only sealing needs.
+    # Imported late: it loads `cryptography`, which only encryption needs.
     from caretrace.keys.encryption import SealError, Words, seal_words
 
     if not text.strip():
@@ -222,8 +222,8 @@ def seal_text(
         raise usage_error(f"{option}: {error}") from None
 
 
-# --- Calls with two signers -------------------------------------------------------------------------------------------
-# The first signer writes the call to a file. The second checks and signs it at another place.
+# --- Transactions with two signers ------------------------------------------------------------------------------------
+# The first signer writes the transaction to a file. The second checks and signs it at another place.
 
 
 _DRAFT_SCHEMA = "caretrace.second/1"
@@ -231,7 +231,7 @@ _DRAFT_BYTES_MAX = 64 << 10
 
 
 class _Draft(msgspec.Struct, forbid_unknown_fields=True):
-    """The content of the file: a call, and the first of its two signatures."""
+    """The content of the file: a transaction, and the first of its two signatures."""
 
     schema: str
     body: Hex
@@ -239,7 +239,7 @@ class _Draft(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def write_draft(file: Path, body: bytes, signature: bytes) -> None:
-    """Write a call with its first signature to a new file.
+    """Write a transaction with its first signature to a new file.
 
     Raises:
         CareTraceError: the file exists.
@@ -248,17 +248,18 @@ def write_draft(file: Path, body: bytes, signature: bytes) -> None:
     try:
         write_private(file, content + b"\n", replace=False)
     except FileExistsError:
-        raise CareTraceError("second.exists", f"{file} exists", hint="another --for-second FILE") from None
+        raise CareTraceError("second.exists", f"{file} exists", hint="choose another --for-second FILE") from None
 
 
 def read_draft(session: Session, file: Path, kind: type[Value], what: str, place: int = 0) -> tuple[Transaction, bytes]:
-    """Return the call in a file and its first signature. The second one is still missing.
+    """Return the transaction in a file and its first signature. The second one is still missing.
 
-    The file may contain any call, so it is checked before a key signs it. ``kind`` is the call that the file must
-    contain, and ``what`` describes it in words. ``place`` is the number of signers before the one that wrote the file.
+    The file may contain any transaction, so it is checked before a key signs it. ``kind`` is the payload type that the
+    file must contain, and ``what`` describes it for messages. ``place`` is the number of signers before the one that
+    wrote the file.
 
     Raises:
-        CareTraceError: it contains another call or one for another network, or the first signature is invalid.
+        CareTraceError: it contains another transaction or one for another network, or the first signature is invalid.
     """
     found = _load_draft(file)
     body, first = bytes.fromhex(found.body), bytes.fromhex(found.signature)
@@ -266,7 +267,7 @@ def read_draft(session: Session, file: Path, kind: type[Value], what: str, place
         call = decode_transaction(encode_envelope(body, [bytes(64)] * (place + 2)))
         verify_signature(call.body.signers[place], signing_preimage(body), first)
     except (DecodeError, SignatureError) as error:
-        raise _invalid_draft(f"{file} does not contain a call to sign: {error}") from None
+        raise _invalid_draft(f"{file} does not contain a transaction to sign: {error}") from None
     if not isinstance(call.arguments, kind):
         raise _invalid_draft(f"{file} contains {call.body.method}, not {what}")
     if call.body.chain_id != session.genesis.chain_id:
@@ -279,7 +280,7 @@ def _load_draft(file: Path) -> _Draft:
         with file.open("rb") as content:
             found = msgspec.json.decode(content.read(_DRAFT_BYTES_MAX), type=_Draft)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise _invalid_draft(f"{file} does not contain a call to sign: {error}") from None
+        raise _invalid_draft(f"{file} does not contain a transaction to sign: {error}") from None
     if found.schema != _DRAFT_SCHEMA:
         raise _invalid_draft(f"{file} is a {found.schema}")
     return found

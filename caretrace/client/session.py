@@ -72,11 +72,11 @@ class Session:
         self.asker = ""
         """The key that signs requests over the network, unless the address names one."""
         self.signs_offline = False
-        """Whether the wallet's memory of the node's answers replaces a node that is not reachable."""
+        """Whether the wallet's cached responses are used when the node is not reachable."""
         self.has_signed = False
-        """Whether a call of this command was sent, or waits in the outbox."""
+        """Whether a transaction of this command was sent, or waits in the outbox."""
         self.committed: list[KeptCall] = []
-        """The calls of this command that are committed."""
+        """The transactions of this command that are committed."""
         self.view = View()
         """The limit of what a node on this machine shows to this command."""
         self._unreachable: CareTraceError | None = None
@@ -228,7 +228,7 @@ class Session:
             raise CareTraceError(
                 "network.other",
                 f"{self.node.name} belongs to network {self.status.chain_id[:16]}.., "
-                f"this wallet of {genesis.body.name} ({genesis.chain_id.hex()[:16]}..)",
+                f"but this wallet to {genesis.body.name} ({genesis.chain_id.hex()[:16]}..)",
                 exit_code=Exit.UNVERIFIED,
                 hint="use another wallet for each network: --wallet DIR",
             ).for_programs(hint="use another wallet for each network")
@@ -310,7 +310,7 @@ class Session:
         return self._opened[key.name]
 
     def opens_silently(self, key: Key) -> bool:
-        """Open keys if that needs no question at the terminal; return whether they are open."""
+        """Decrypt keys if that needs no passphrase prompt; return whether they are decrypted."""
         if key.name not in self._opened and (not key.file.is_sealed or self.passphrases.is_given):
             # The passphrase may be meant for another key of the wallet.
             with suppress(KeyFileError):
@@ -327,7 +327,7 @@ class Session:
         return member
 
     def member_of(self, did: str) -> str:
-        """Return the member that sponsors or enrolled a person, which pays for their calls.
+        """Return the member that sponsors or enrolled a person, which pays for their transactions.
 
         Raises:
             CareTraceError: the ledger does not know them.
@@ -338,7 +338,7 @@ class Session:
         return self._sponsors[did]
 
     def note_member(self, did: str, member: str) -> None:
-        """Note that a person has moved to another member, which pays for their calls from now on."""
+        """Record that a person has moved to another member, which pays for their transactions from now on."""
         self._sponsors[did] = member
 
     def members(self) -> list[Json]:

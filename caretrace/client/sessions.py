@@ -1,4 +1,4 @@
-"""Gives each operation of a long-lived client a session of its own, so that none relies on an outdated answer."""
+"""Gives each operation of a long-lived client a session of its own, so that none relies on stale data."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -20,7 +20,7 @@ Passphrase = str | bytes | Callable[[str], str | bytes]
 
 
 class KeyRing(PassphraseSource):
-    """Opens each key once, because that takes long on purpose, and keeps its secrets in memory."""
+    """Decrypts each key once, because key derivation is deliberately slow, and keeps its secrets in memory."""
 
     def __init__(self, passphrase: Passphrase | None) -> None:
         """Use a passphrase, or else ``$CARETRACE_PASSPHRASE``."""
@@ -78,7 +78,7 @@ class Sessions:
 
     @contextmanager
     def open(self) -> Iterator[Session]:
-        """Yield a new session, after sending the calls that wait in the wallet's outbox.
+        """Yield a new session, after sending the transactions that wait in the wallet's outbox.
 
         Raises:
             CareTraceError: for each error of the block that has a stable code.

@@ -3,7 +3,7 @@
 ``NAME.key`` has somebody's keys, ``NAME.next`` the keys that are about to replace them, and ``retired/`` the former
 ones. ``NAME@MEMBER.key`` has the keys that the same person uses at one member, so that nobody can see that two DIDs
 are one patient. ``NAME.did`` is another person's DID. ``network.json`` pins the genesis of the network and the
-wallet's home node at first use. ``outbox/`` has signed calls that may not be in force yet.
+wallet's home node at first use. ``outbox/`` has signed transactions that may not be in force yet.
 """
 
 import os
@@ -57,7 +57,7 @@ class Pin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class Key:
-    """Somebody's keys in the wallet, not yet opened."""
+    """Somebody's keys in the wallet, not yet decrypted."""
 
     name: str
     file: KeyFile
@@ -69,7 +69,7 @@ class Key:
 
     @property
     def signing_key(self) -> bytes:
-        """The current key that signs a person's or an organisation's calls."""
+        """The current key that signs a person's or an organisation's transactions."""
         public = self.file.public
         return public["signing"] if "signing" in public else public["organisation"]
 
@@ -256,7 +256,7 @@ class Wallet:
         return f"did:..{did[-8:]}" if is_did(did) else did
 
     def named(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the fields of an answer for people, with names instead of known DIDs."""
+        """Return the fields of a response for people, with names instead of known DIDs."""
         return {field: self._named(value) for field, value in fields.items()}
 
     def _named(self, value: Any) -> Any:
@@ -271,7 +271,7 @@ class Wallet:
         return parse_did(text.decode("ascii", "replace").strip())
 
     def remember(self, subject: str, answer: bytes) -> None:
-        """Store a node's answer that a call needs, so that it can be signed while the node is not reachable."""
+        """Cache a node's response, so that a transaction can be signed while the node is not reachable."""
         if self.recall(subject) != answer:
             # Without it, only signing without a node fails, and says so.
             with suppress(OSError):
@@ -360,7 +360,7 @@ def require_person(key: Key) -> None:
 
 
 class PassphraseSource(ABC):
-    """Gives the passphrases that open key files: a wallet's, a node's or a backup's."""
+    """Gives the passphrases that decrypt key files: a wallet's, a node's or a backup's."""
 
     @property
     @abstractmethod
@@ -369,7 +369,7 @@ class PassphraseSource(ABC):
 
     @abstractmethod
     def of(self, name: str) -> bytes:
-        """Return the passphrase for something sealed.
+        """Return the passphrase for something encrypted.
 
         Raises:
             CareTraceError: there is none, and no way to ask for it.

@@ -1,4 +1,4 @@
-"""Carries out a call: keeps it in the outbox, sends it, waits for its receipt, and verifies the receipt."""
+"""Commits a transaction: keeps it in the outbox, sends it, waits for its receipt, and verifies the receipt."""
 
 import dataclasses
 import math
@@ -43,7 +43,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Call(Generic[T]):
-    """A call that is ready to be signed, and how to read its result.
+    """A transaction that is ready to be signed, and how to read its result.
 
     Attributes:
         key: the person who signs; None if only the node's member does.
@@ -60,7 +60,7 @@ class Call(Generic[T]):
 
 
 def carry_out(session: Session, call: Call[T]) -> T:
-    """Sign a call, send it, wait for its commit, and return its result.
+    """Sign a transaction, send it, wait for its commit, and return its result.
 
     Raises:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
@@ -89,10 +89,10 @@ def ending_a_right(session: Session) -> Iterator[None]:
 def keeping_calls(
     session: Session, key: Key | None, calls: Sequence[Value], *, sponsored: bool = False, waits: bool = True
 ) -> Iterator[list[str]]:
-    """Sign, store and send calls, and yield their transactions. They stay in the outbox unless the block ends well.
+    """Sign, store and send transactions, and yield their ids. They stay in the outbox if the ``with`` block fails.
 
     Raises:
-        CareTraceError: the error of the block, or of sending; it says so if the calls may still be committed.
+        CareTraceError: the error of the block, or of sending; it says so if the transactions may still be committed.
     """
     if not all(map(is_lasting, calls)):
         session.require_node()
@@ -116,20 +116,20 @@ def keeping_calls(
             stored[0] = _await_end(session, stored[0])
         yield [kept.id for kept in stored]
     except CareTraceError as error:
-        # A false receipt says nothing about the call. It stays in the outbox, and a later command looks it up.
+        # A false receipt says nothing about the transaction. It stays in the outbox, and a later command looks it up.
         if error.exit_code is not Exit.UNVERIFIED:
             with suppress(OSError):
                 _leave_in_outbox(session, resending.outbox, [*stored, *signed], error, was_accepted=was_accepted)
         raise
     for kept in stored if waits else ():
-        # The call is in force, so a wallet that cannot be written is no failure. The next command looks it up.
+        # The transaction is in force, so a wallet that cannot be written is no failure. The next command looks it up.
         with suppress(OSError):
             resending.outbox.change(kept, _finished)
     session.committed += stored if waits else ()
 
 
 def _finished(kept: KeptCall) -> KeptCall | None:
-    """Remember a committed call if it was late, because after an outage people repeat a command more than once."""
+    """Keep a committed transaction if it was late, because after an outage people repeat a command several times."""
     return replace(kept, state="done", decided_s=int(time.time())) if kept.is_late else None
 
 
@@ -147,26 +147,26 @@ def _sign(session: Session, key: Key | None, call: Value, *, sponsored: bool) ->
 
 
 def _store(session: Session, outbox: Outbox, signed: list[KeptCall]) -> list[KeptCall] | None:
-    """Return the calls as the outbox has them; None if it does not keep them."""
+    """Return the transactions as the outbox has them; None if it does not keep them."""
     if any(new.transaction.method.name in _NOT_KEPT for new in signed):
         return None
     try:
         return [outbox.add(new) for new in signed]
     except OSError as error:
         # A full disk or a read-only wallet must not prevent a revocation.
-        session.feedback.note(f"cannot write {outbox.folder}: {error.strerror}. This call is sent only once")
+        session.feedback.note(f"cannot write {outbox.folder}: {error.strerror}. This transaction is sent only once")
         return None
 
 
 def _hand_in(session: Session, resending: Resending, new: KeptCall, stored: KeptCall) -> KeptCall:
-    """Send a new call, or else the earlier one that it repeats. Return the one that was sent."""
+    """Send a new transaction, or else the earlier one that it repeats. Return the one that was sent."""
     while stored is not new:
         earlier = resending.advance(stored, insisted=new.call) if stored.state == "waiting" else stored
         if earlier.state == "waiting" and earlier.reason:
             raise CareTraceError("tx.not_committed", earlier.reason, transaction=earlier.id)
         if earlier.state == "waiting" or (earlier.state == "done" and resending.still_counts(earlier)):
             asked = rfc3339(earlier.asked_s * 1000)
-            session.feedback.note(f"this repeats your command of {asked}, and makes no second call")
+            session.feedback.note(f"this repeats your command of {asked}, and makes no second transaction")
             return earlier
         resending.outbox.remove(earlier)
         stored = resending.outbox.add(new)
@@ -188,12 +188,12 @@ def _await_end(session: Session, end: KeptCall) -> KeptCall:
 def _leave_in_outbox(
     session: Session, outbox: Outbox, stored: list[KeptCall], error: CareTraceError, *, was_accepted: bool
 ) -> None:
-    """Leave calls to later commands, and say so in the error. A call that was refused is removed."""
+    """Leave transactions to later commands, and say so in the error. A transaction that was refused is removed."""
     names, left = {kept.name for kept in stored}, []
     for kept in (kept for kept in outbox.calls() if kept.name in names):
         # A grant that a full node has refused must not be sent later. A restriction waits for room.
         is_rejected = is_refused(error) or (error.code == "mempool.full" and not is_lasting(kept.call))
-        # A node that refuses a late call may only be behind, and another may have it.
+        # A node that refuses a late transaction may only be behind, and another may have it.
         is_final = error.receipt is not None or (is_rejected and not kept.is_late and not was_accepted)
         if is_final and kept.id == error.transaction:
             outbox.remove(kept)
@@ -201,7 +201,7 @@ def _leave_in_outbox(
             left.append(outbox.change(kept, lambda old: replace(old, awaited_until_s=0)) or kept)
     if left and error.receipt is None:
         session.has_signed = True
-        # If the command is repeated, its first calls must not count twice either.
+        # If the command is repeated, its first transactions must not count twice either.
         for first in session.committed:
             outbox.add(replace(first, state="done", awaited_until_s=0, decided_s=int(time.time())))
         error.message = f"{NOT_YET}: {error.message}\n{what_happens_next(left[0])}"
@@ -219,9 +219,9 @@ def commit(
     arguments: Value,
     with_seed: bytes | None = None,
 ) -> Receipt:
-    """Sign a call with a person's opened keys, send it, and wait for its commit in any case.
+    """Sign a transaction with a person's decrypted keys, send it, and wait for its commit in any case.
 
-    ``with_seed`` belongs to the second signer, if the call needs two keys of the same person.
+    ``with_seed`` belongs to the second signer, if the transaction needs two keys of the same person.
 
     Raises:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
@@ -238,7 +238,7 @@ def commit(
 def commit_each(
     session: Session, key: Key, opened: Mapping[str, bytes], method: str, calls: Sequence[Value]
 ) -> list[Receipt]:
-    """Sign several calls of one method with a person's opened keys, send them all, and wait for each in order.
+    """Sign several payloads of one method with decrypted keys, send them all, and wait for each in order.
 
     Raises:
         CareTraceError: as for ``commit``, for the first that fails; the others may be committed.
