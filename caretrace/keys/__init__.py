@@ -1,1 +1,6 @@
-"""Identifiers made from keys (did:key), and the files that keep the secret keys of nodes and wallets."""
+"""Keys and encryption, for nodes and clients.
+
+``did`` makes identifiers from keys. ``keyfile`` and ``private_file`` store secret keys. ``encryption`` encrypts records
+and wraps their data keys, and ``request_text`` encrypts messages between patients and hospitals. ``certificates``,
+``certificate_check`` and ``server_certificate`` handle X.509 certificates for TLS.
+"""

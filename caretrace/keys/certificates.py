@@ -32,7 +32,7 @@ def read_certificates(path: Path) -> str:
 
 
 def read_with_key(path: Path, key_file: Callable[[], Path], password: Callable[[], bytes]) -> bytes:
-    """Return a server's certificates and its open key as PEM. The file may also be PKCS #12 (``.pfx``).
+    """Return a server's certificates and its unencrypted private key as PEM. The file may also be PKCS #12 (``.pfx``).
 
     ``key_file`` and ``password`` are called only if they are needed.
 
@@ -103,7 +103,7 @@ def _from_pkcs7(data: bytes) -> str:
 
 
 def first_end_s(pem: str) -> int:
-    """Return when the first of some certificates ends, in seconds since 1970. A renewed one replaces its older one.
+    """Return when the first of some certificates expires, in seconds since 1970. A renewed one replaces the old.
 
     Raises:
         CertificateError: one of them is malformed.

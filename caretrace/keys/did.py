@@ -39,7 +39,7 @@ def base58_decode(text: str) -> bytes:
     number = 0
     for character in text:
         if character not in _DIGITS:
-            raise DidError("a character that base58btc does not have")
+            raise DidError("the text has a character that is not valid in base58btc")
         number = number * 58 + _DIGITS[character]
     zeros = len(text) - len(text.lstrip("1"))
     return bytes(zeros) + number.to_bytes((number.bit_length() + 7) // 8, "big")

@@ -1,6 +1,7 @@
-"""Encrypts the content of records, and seals keys and short secrets to their readers (docs/spec/records.md).
+"""Encrypts records, wraps data keys, and encrypts short secrets to their readers (docs/spec/records.md).
 
-This module does no I/O, so wallets use it too.
+``seal_*`` functions encrypt or wrap, and ``open_*`` functions decrypt or unwrap, as in HPKE. A "sealing key" is a
+person's X25519 encryption key. This module does no I/O, so wallets use it too.
 """
 
 import hashlib
@@ -69,7 +70,7 @@ class BlobTruncatedError(BlobError):
 
 
 class BlobChangedError(BlobError):
-    """A chunk does not authenticate: changed, out of its order, or sealed under another data key."""
+    """A chunk does not authenticate: changed, out of its order, or encrypted under another data key."""
 
     code = "record.changed"
 
@@ -200,7 +201,7 @@ class BlobOpener:
             raise BlobTruncatedError(f"the blob ends after {self._chunks} chunks, without its last one")
         rest, is_last = self._pull(bytes(self._waiting))
         if not is_last:
-            raise BlobTruncatedError(f"chunk {self._chunks - 1} is short and yet not the last")
+            raise BlobTruncatedError(f"chunk {self._chunks - 1} is incomplete, but not marked as the last")
         return rest
 
     def _begin(self) -> bool:
@@ -209,7 +210,7 @@ class BlobOpener:
         prefix = bytes(self._waiting[: _PREFIX.size])
         magic, version, chunk_bytes = _PREFIX.unpack(prefix)
         if magic != _MAGIC or version != _FORMAT_VERSION or not 0 < chunk_bytes <= CHUNK_BYTES_MAX:
-            raise BlobFormatError("not a record's ciphertext, or of a version not known here")
+            raise BlobFormatError("this is not a record's ciphertext, or its format version is unknown")
         header = bytes(self._waiting[_PREFIX.size : _HEADER_BYTES])
         stream.crypto_secretstream_xchacha20poly1305_init_pull(self._state, header, self._key)
         del self._waiting[:_HEADER_BYTES]
@@ -245,10 +246,10 @@ def decrypt_stream(data_key: bytes, blob: Iterable[bytes], commitment: bytes) ->
         yield plaintext
 
 
-# --- Sealed keys and secrets ------------------------------------------------------------------------------------------
-# A secret is sealed to a single X25519 key: a data key to its reader, and a stored secret to the member itself. Seals
-# use HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, ChaCha20-Poly1305). The purpose of each seal is part of its
-# ``info``, so it opens only for this purpose.
+# --- Wrapped keys and encrypted secrets -------------------------------------------------------------------------------
+# A secret is encrypted to a single X25519 key: a data key to its reader, and a stored secret to the member itself. This
+# uses HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, ChaCha20-Poly1305). The context of each ciphertext is part of its
+# ``info``, so it decrypts only in that context.
 
 
 RECORD_VERSION = 0
@@ -257,18 +258,18 @@ WORDS_BYTES_MAX = 512
 TITLE_CHARACTERS_MAX = 128
 QUESTION_BYTES = 16 * 1024
 SEAL_BYTES = 48
-"""What a seal adds to its content: the encapsulated key and the authentication tag."""
+"""The overhead of an HPKE ciphertext: the encapsulated key and the authentication tag."""
 _HPKE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.CHACHA20_POLY1305)
 
 
 class SealError(Exception):
-    """A seal cannot be opened: it is for another key or purpose, or was changed."""
+    """Encryption or decryption has failed: the key or the context is wrong, or the ciphertext was changed."""
 
     code = "seal.cannot_open"
 
 
 class Release(Value, frozen=True, kw_only=True):
-    """The purpose of a data key that a reader gets. The seal opens only for this purpose.
+    """The HPKE context of a data key that is released to a reader. The key unwraps only in this context.
 
     ``recipient`` is the reader's DID (inception key), ``sealing_key`` their X25519 key on the ledger.
     """
@@ -284,7 +285,7 @@ class Release(Value, frozen=True, kw_only=True):
 
 
 class CopyFor(Value, frozen=True):
-    """The purpose of a data key that another holder gets. The seal opens only for this purpose."""
+    """The HPKE context of a data key for another record holder. The key unwraps only in this context."""
 
     chain_id: Bytes32
     record: Bytes32
@@ -293,7 +294,7 @@ class CopyFor(Value, frozen=True):
 
 
 class LabelKeyFor(Value, frozen=True):
-    """The patient of a label key, and the member that gets it. The seal opens only for them."""
+    """The HPKE context of a wrapped label key: its patient, and the member that gets it."""
 
     chain_id: Bytes32
     patient: Bytes32
@@ -303,8 +304,8 @@ class LabelKeyFor(Value, frozen=True):
 class RuleQuestion(Value, frozen=True):
     """Asks the patient's hospital to replace the placeholders of labels in a provision with tags.
 
-    ``answer_key`` is random, and encrypts the answer. ``signed`` is the signing key and the signature of the patient or
-    a delegate.
+    ``answer_key`` is random, and encrypts the response. ``signed`` is the signing key and the signature of the patient
+    or a delegate.
     """
 
     patient: Bytes32
@@ -335,7 +336,7 @@ _ANSWER: Form[RuleAnswer] = Form(RuleAnswer, 4 * QUESTION_BYTES)
 
 
 class Location(Value, frozen=True):
-    """The location of a record at its custodian. The ledger has it as a pointer that only the custodian can open.
+    """The location of a record at its custodian. The ledger has it as a pointer that only the custodian can decrypt.
 
     ``blob`` is the id of the ciphertext in the vault, and ``size_bytes`` the length of the content. ``date`` is the
     clinical day (ISO 8601, or empty if unknown); the ledger shows only its year. ``details`` contains more categories
@@ -349,9 +350,9 @@ class Location(Value, frozen=True):
 
 
 class Words(Value, frozen=True):
-    """The patient and the practitioner of an emergency's words, as DIDs (inception keys).
+    """The HPKE context of a written justification ("words"): patient and practitioner, as DIDs (inception keys).
 
-    The seal of the words opens only for them.
+    The justification decrypts only in this context.
     """
 
     chain_id: Bytes32
@@ -379,33 +380,33 @@ POINTER_BYTES_MAX = len(encode(Location(UINT_MAX, bytes(BLOB_ID_BYTES), UINT_MAX
 
 
 def seal_data_key(data_key: bytes, release: Release) -> bytes:
-    """Seal a data key to its reader's registered sealing key; 80 bytes.
+    """Wrap a data key with its reader's registered encryption key; 80 bytes.
 
     Raises:
-        SealError: the sealing key is not a valid X25519 key.
+        SealError: the encryption key is not a valid X25519 key.
     """
     return _seal(release.sealing_key, data_key, b"CARETRACE/release/1" + encode(release))
 
 
 def open_data_key(sealing_secret: bytes, sealed: bytes, release: Release) -> bytes:
-    """Open a data key with the reader's X25519 secret.
+    """Unwrap a data key with the reader's X25519 secret.
 
     Raises:
-        SealError: it was sealed to another key, or for another access, record, purpose, commitment or reader.
+        SealError: it was encrypted to another key, or for another access, record, purpose, commitment or reader.
     """
     return _open(sealing_secret, sealed, b"CARETRACE/release/1" + encode(release))
 
 
 def seal_descriptions(sealing_key: bytes, descriptions: Sequence[Description], chain_id: bytes) -> bytes:
-    """Seal the descriptions of records to their reader, so that the node of the reader's hospital cannot read them."""
+    """Encrypt the descriptions of records to their reader, so that the reader's node cannot read them."""
     return _seal(sealing_key, encode(tuple(descriptions)), b"CARETRACE/described/1" + chain_id)
 
 
 def open_descriptions(sealing_secret: bytes, sealed: bytes, chain_id: bytes) -> tuple[Description, ...]:
-    """Open a custodian's descriptions of records with the reader's X25519 secret.
+    """Decrypt a custodian's descriptions of records with the reader's X25519 secret.
 
     Raises:
-        SealError: they were sealed to another key, or are malformed.
+        SealError: they were encrypted to another key, or are malformed.
     """
     try:
         return _DESCRIPTIONS.decode(_open(sealing_secret, sealed, b"CARETRACE/described/1" + chain_id))
@@ -414,82 +415,82 @@ def open_descriptions(sealing_secret: bytes, sealed: bytes, chain_id: bytes) -> 
 
 
 def seal_copied_key(encryption_key: bytes, data_key: bytes, meant: CopyFor) -> bytes:
-    """Seal a data key to the encryption key of a member that gets a copy of the record; 80 bytes."""
+    """Wrap a data key with the encryption key of a member that gets a copy of the record; 80 bytes."""
     return _seal(encryption_key, data_key, b"CARETRACE/copy/1" + encode(meant))
 
 
 def open_copied_key(encryption_secrets: Sequence[bytes], sealed: bytes, meant: CopyFor) -> bytes:
-    """Open a data key from another holder, with the member's current or an earlier encryption key.
+    """Unwrap a data key from another holder, with the member's current or an earlier encryption key.
 
     Raises:
-        SealError: it was sealed to another member, or for another record.
+        SealError: it was encrypted to another member, or for another record.
     """
     return _open_with_any(encryption_secrets, sealed, b"CARETRACE/copy/1" + encode(meant))
 
 
 def seal_label_key(encryption_key: bytes, label_key: bytes, meant: LabelKeyFor) -> bytes:
-    """Seal a key of a patient's labels to the encryption key of a member that may have it."""
+    """Wrap a key of a patient's labels with the encryption key of a member that may have it."""
     return _seal(encryption_key, label_key, b"CARETRACE/label-key/1" + encode(meant))
 
 
 def open_label_key(encryption_secrets: Sequence[bytes], sealed: bytes, meant: LabelKeyFor) -> bytes:
-    """Open the key of a patient's labels, with the member's current or an earlier encryption key.
+    """Unwrap the key of a patient's labels, with the member's current or an earlier encryption key.
 
     Raises:
-        SealError: it was sealed to another member, or is for another patient's labels.
+        SealError: it was encrypted to another member, or is for another patient's labels.
     """
     return _open_with_any(encryption_secrets, sealed, b"CARETRACE/label-key/1" + encode(meant))
 
 
 def seal_question(encryption_key: bytes, question: RuleQuestion, chain_id: bytes) -> bytes:
-    """Seal a question to the patient's hospital. All have one length, which would otherwise reveal the labels."""
+    """Encrypt a request to the patient's hospital. All have one length, which would otherwise reveal the labels."""
     padded = (encode(question) + b"\x80").ljust(QUESTION_BYTES, b"\0")
     return _seal(encryption_key, padded, b"CARETRACE/label-question/1" + chain_id + question.patient)
 
 
 def open_question(encryption_secrets: Sequence[bytes], sealed: bytes, patient: bytes, chain_id: bytes) -> RuleQuestion:
-    """Open a question about a patient's labels.
+    """Decrypt a request about a patient's labels.
 
     Raises:
-        SealError: it was sealed to another member, is about another patient, or is malformed.
+        SealError: it was encrypted to another member, is about another patient, or is malformed.
     """
     padded = _open_with_any(encryption_secrets, sealed, b"CARETRACE/label-question/1" + chain_id + patient)
     try:
         question = _QUESTION.decode(padded.rstrip(b"\0")[:-1])
     except DecodeError as error:
-        raise SealError(f"the question is malformed: {error}") from None
+        raise SealError(f"the request is malformed: {error}") from None
     if question.patient != patient:
-        raise SealError("the question is about another patient")
+        raise SealError("the request is about another patient")
     return question
 
 
 def seal_answer(question: RuleQuestion, answer: RuleAnswer) -> bytes:
-    """Encrypt the answer to a question. Only the member that opened the question knows the key."""
+    """Encrypt the response to a request. Only the member that decrypted the request knows the key."""
     return bytes(SecretBox(question.answer_key).encrypt(encode(answer)))
 
 
 def open_answer(question: RuleQuestion, sealed: bytes) -> RuleAnswer:
-    """Open the answer to a question.
+    """Decrypt the response to a request.
 
     Raises:
-        SealError: it is not from the member to which the question was sealed.
+        SealError: it is not from the member to which the request was encrypted.
     """
     try:
         return _ANSWER.decode(SecretBox(question.answer_key).decrypt(sealed))
     except (CryptoError, DecodeError):
-        raise SealError("not the answer to this question") from None
+        raise SealError("the response does not belong to this request") from None
 
 
 def seal_at_rest(encryption_key: bytes, secret: bytes, subject: bytes) -> bytes:
-    """Seal a secret to the member's own encryption key; ``subject`` identifies what the secret is for."""
+    """Encrypt a secret to the member's own encryption key; ``subject`` identifies what the secret is for."""
     return _seal(encryption_key, secret, b"CARETRACE/at-rest/1" + subject)
 
 
 def open_at_rest(encryption_secrets: Sequence[bytes], sealed: bytes, subject: bytes) -> bytes:
-    """Open a secret from ``seal_at_rest``, with the member's current or an earlier encryption key.
+    """Decrypt a secret from ``seal_at_rest``, with the member's current or an earlier encryption key.
 
     Raises:
-        SealError: it was sealed to another key or for another subject, or was changed.
+        SealError: it was encrypted to another key or for another subject, or was changed.
     """
     return _open_with_any(encryption_secrets, sealed, b"CARETRACE/at-rest/1" + subject)
 
@@ -500,10 +501,10 @@ def seal_pointer(encryption_key: bytes, location: Location, commitment: bytes) -
 
 
 def open_pointer(encryption_secrets: Sequence[bytes], pointer: bytes, commitment: bytes) -> Location:
-    """Open a pointer that this member registered, with its current or an earlier encryption key.
+    """Decrypt a pointer that this member registered, with its current or an earlier encryption key.
 
     Raises:
-        SealError: it was not sealed to this member, or belongs to another commitment.
+        SealError: it was not encrypted to this member, or belongs to another commitment.
     """
     try:
         return _LOCATION.decode(_open_with_any(encryption_secrets, pointer, b"CARETRACE/pointer/1" + commitment))
@@ -512,25 +513,25 @@ def open_pointer(encryption_secrets: Sequence[bytes], pointer: bytes, commitment
 
 
 def seal_results(sealing_key: bytes, place: bytes, study: bytes, patient: bytes, digest: bytes) -> bytes:
-    """Seal the address of a study's results to a patient's registered sealing key.
+    """Encrypt the address of a study's results to a patient's registered encryption key.
 
     Raises:
-        SealError: the sealing key is not a valid X25519 key.
+        SealError: the encryption key is not a valid X25519 key.
     """
     return _seal(sealing_key, place, b"CARETRACE/results/1" + study + patient + digest)
 
 
 def open_results(sealing_secret: bytes, pointer: bytes, study: bytes, patient: bytes, digest: bytes) -> bytes:
-    """Open the address of a study's results with the patient's X25519 secret.
+    """Decrypt the address of a study's results with the patient's X25519 secret.
 
     Raises:
-        SealError: it was sealed to another key, or belongs to another study, patient or digest.
+        SealError: it was encrypted to another key, or belongs to another study, patient or digest.
     """
     return _open(sealing_secret, pointer, b"CARETRACE/results/1" + study + patient + digest)
 
 
 def seal_research(reader: bytes, content: bytes, subject: bytes) -> bytes:
-    """Seal the secret of a patient's choice, a ticket or a list of participants to one X25519 key.
+    """Encrypt the secret of a patient's choice, a ticket or a list of participants to one X25519 key.
 
     Raises:
         SealError: the key is invalid.
@@ -539,16 +540,16 @@ def seal_research(reader: bytes, content: bytes, subject: bytes) -> bytes:
 
 
 def open_research(secrets: Sequence[bytes], sealed: bytes, subject: bytes) -> bytes:
-    """Open a seal from ``seal_research`` with one of a reader's X25519 keys.
+    """Decrypt a ciphertext from ``seal_research`` with one of a reader's X25519 keys.
 
     Raises:
-        SealError: it was sealed to another key, or for another subject.
+        SealError: it was encrypted to another key, or for another subject.
     """
     return _open_with_any(secrets, sealed, b"CARETRACE/research/1" + subject)
 
 
 def seal_message(reader: bytes, content: bytes, subject: bytes) -> bytes:
-    """Seal the details of a message between a patient and a hospital to one X25519 key.
+    """Encrypt the details of a message between a patient and a hospital to one X25519 key.
 
     Raises:
         SealError: the key is invalid.
@@ -557,41 +558,41 @@ def seal_message(reader: bytes, content: bytes, subject: bytes) -> bytes:
 
 
 def open_message(secrets: Sequence[bytes], sealed: bytes, subject: bytes) -> bytes:
-    """Open a seal from ``seal_message`` with one of a reader's X25519 keys.
+    """Decrypt a ciphertext from ``seal_message`` with one of a reader's X25519 keys.
 
     Raises:
-        SealError: it was sealed to another key, or for another subject.
+        SealError: it was encrypted to another key, or for another subject.
     """
     return _open_with_any(secrets, sealed, b"CARETRACE/message/1" + subject)
 
 
 def seal_words(reader: bytes, text: str, words: Words) -> bytes:
-    """Seal a practitioner's words about an emergency to one X25519 key. The result always has 560 bytes.
+    """Encrypt a practitioner's justification of an emergency to one X25519 key. The result always has 560 bytes.
 
     Raises:
         SealError: the key is invalid, or the text has more than 512 bytes of UTF-8, or contains NUL, the padding.
     """
     plain = text.encode()
     if len(plain) > WORDS_BYTES_MAX or 0 in plain:
-        raise SealError(f"words have at most {WORDS_BYTES_MAX} bytes of text, without NUL")
+        raise SealError(f"the text may have at most {WORDS_BYTES_MAX} bytes, and no NUL character")
     return _seal(reader, plain.ljust(WORDS_BYTES_MAX, b"\0"), b"CARETRACE/words/1" + encode(words))
 
 
 def open_words(secrets: Sequence[bytes], sealed: bytes, words: Words) -> str:
-    """Open words that were sealed to one of a reader's X25519 keys.
+    """Decrypt a justification that was encrypted to one of a reader's X25519 keys.
 
     Raises:
-        SealError: they were sealed to another key, are from or about another person, or are not text.
+        SealError: it was encrypted to another key, is from or about another person, or is not text.
     """
     plain = _open_with_any(secrets, sealed, b"CARETRACE/words/1" + encode(words)).rstrip(b"\0")
     try:
         return plain.decode()
     except UnicodeDecodeError:
-        raise SealError("what was sealed is no text") from None
+        raise SealError("the decrypted data is not UTF-8 text") from None
 
 
 def find_words(secrets: Sequence[bytes], sealed: Sequence[SealedWords], words: Words) -> str | None:
-    """Return an emergency's words if they were sealed to one of a reader's keys; else None."""
+    """Return an emergency's justification if it was encrypted to one of a reader's keys; else None."""
     for each in sealed:
         with suppress(SealError):
             return open_words(secrets, each.sealed, words)
@@ -602,7 +603,7 @@ def _seal(public_key: bytes, secret: bytes, info: bytes) -> bytes:
     try:
         return _HPKE.encrypt(secret, X25519PublicKey.from_public_bytes(public_key), info)
     except ValueError:
-        raise SealError("not a sound X25519 key to seal to") from None
+        raise SealError("cannot encrypt: the recipient's X25519 key is invalid") from None
 
 
 def _open_with_any(secret_keys: Sequence[bytes], sealed: bytes, info: bytes) -> bytes:
@@ -613,7 +614,7 @@ def _open_with_any(secret_keys: Sequence[bytes], sealed: bytes, info: bytes) -> 
     return _open(last, sealed, info)
 
 
-# Loading a secret computes its public key, which takes as long as opening a seal.
+# Loading a secret computes its public key, which takes as long as one decryption.
 _private_key = lru_cache(maxsize=256)(X25519PrivateKey.from_private_bytes)
 
 
@@ -621,13 +622,13 @@ def _open(secret_key: bytes, sealed: bytes, info: bytes) -> bytes:
     try:
         return _HPKE.decrypt(sealed, _private_key(secret_key), info)
     except (InvalidTag, ValueError):
-        raise SealError("sealed to another key or for something else, or changed on the way") from None
+        raise SealError("cannot decrypt: the data was encrypted for another key or purpose, or was changed") from None
 
 
 # --- Links between two DIDs of a patient ------------------------------------------------------------------------------
-# A link tells a few readers that another DID belongs to the same patient. The other DID signs the statement inside the
-# seal, and the linking DID signs the call. The ledger shows neither the other DID nor the readers, but only eight seals
-# of equal length, some of which nobody can open (docs/spec/records.md, Links).
+# A link tells a few readers that another DID belongs to the same patient. The other DID signs the encrypted statement,
+# and the linking DID signs the transaction. The ledger shows neither the other DID nor the readers, but only eight
+# ciphertexts of equal length, some of which nobody can decrypt (docs/spec/records.md, Links).
 
 
 _LINK_BYTES = 128
@@ -642,7 +643,7 @@ class Same(Value, frozen=True):
 
 
 def make_link(same: Same, other_seed: bytes, other_key: bytes, readers: Sequence[bytes]) -> tuple[bytes, ...]:
-    """Seal a link to up to eight X25519 keys. ``other_key`` and ``other_seed`` are the signing key of the other DID.
+    """Encrypt a link to up to eight X25519 keys. ``other_key`` and ``other_seed`` are the signing key of the other DID.
 
     Raises:
         SealError: there are more readers, or one of the keys is invalid.
@@ -652,7 +653,7 @@ def make_link(same: Same, other_seed: bytes, other_key: bytes, readers: Sequence
     info = _link_info(same.chain_id, same.patient)
     said = same.other + other_key + sign(other_seed, _link_preimage(same))
     sealed = [_seal(reader, said, info) for reader in readers]
-    # Add seals that nobody can open. They look the same, so that nobody can count the readers.
+    # Add dummy ciphertexts that nobody can decrypt. They look the same, so that nobody can count the readers.
     while len(sealed) < LINK_READERS:
         nobody = crypto_scalarmult_base(random(32))
         sealed.append(_seal(nobody, random(_LINK_BYTES), info))
@@ -663,13 +664,13 @@ def make_link(same: Same, other_seed: bytes, other_key: bytes, readers: Sequence
 def read_link(
     secrets: Sequence[bytes], sealed: Sequence[bytes], chain_id: bytes, patient: bytes
 ) -> tuple[bytes, bytes] | None:
-    """Return the other DID that a patient has linked, and the key that signed it; None if it is not sealed to us."""
+    """Return the other DID that a patient has linked, and the key that signed it; None if we cannot decrypt it."""
     said = open_link(secrets, sealed, chain_id, patient)
     return None if said is None else (said[:32], said[32:64])
 
 
 def open_link(secrets: Sequence[bytes], sealed: Sequence[bytes], chain_id: bytes, patient: bytes) -> bytes | None:
-    """Return the content of a link, which ``signer_of_link`` accepts; None if it is not sealed to us."""
+    """Return the content of a link, which ``signer_of_link`` accepts; None if it is not encrypted to us."""
     for each in sealed:
         with suppress(SealError, SignatureError):
             said = _open_with_any(secrets, each, _link_info(chain_id, patient))

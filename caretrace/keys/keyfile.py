@@ -1,8 +1,8 @@
-"""The key file of a node or a wallet: readable public keys, and secret keys sealed with a passphrase.
+"""The key file of a node or a wallet: readable public keys, and secret keys encrypted with a passphrase.
 
-Argon2id makes a key from the passphrase, at libsodium's interactive limits, and secretbox seals the secrets with it. A
-test key is written without a passphrase and says so. A checksum tells a damaged file from a wrong passphrase; the
-protection is the seal (docs/spec/keyfile.md).
+Argon2id makes a key from the passphrase, at libsodium's interactive limits, and secretbox encrypts the secrets with it.
+A test key is written without a passphrase and says so. A checksum tells a damaged file from a wrong passphrase; the
+protection is the encryption (docs/spec/keyfile.md).
 """
 
 import json
@@ -79,13 +79,13 @@ class KeyFileNotPrivateError(KeyFileError):
 
 
 class PassphraseNeededError(KeyFileError):
-    """The file is sealed, and no passphrase was given."""
+    """The file is encrypted, and no passphrase was given."""
 
     code = "passphrase.needed"
 
 
 class WrongPassphraseError(KeyFileError):
-    """The passphrase does not open the file."""
+    """The passphrase does not decrypt the file."""
 
     code = "passphrase.wrong"
 
@@ -128,15 +128,15 @@ class KeyFile:
 
     @property
     def is_sealed(self) -> bool:
-        """Whether opening it requires a passphrase; a test key requires none."""
+        """Whether decrypting it requires a passphrase; a test key requires none."""
         return self._content.sealed is not None
 
     def open_secrets(self, passphrase: bytes | None) -> dict[str, bytes]:
         """Return the secret keys by name, 32 bytes each; a test key ignores the passphrase.
 
         Raises:
-            PassphraseNeededError: the file is sealed and no passphrase was given.
-            WrongPassphraseError: the passphrase does not open the file.
+            PassphraseNeededError: the file is encrypted and no passphrase was given.
+            WrongPassphraseError: the passphrase does not decrypt the file.
             KeyFileDamagedError: the secret keys do not belong to the public keys.
         """
         secrets = self._open(passphrase)
@@ -150,28 +150,28 @@ class KeyFile:
             assert self._content.secrets is not None
             return _unhex(self._content.secrets)
         if passphrase is None:
-            raise PassphraseNeededError(f"{self.path} is sealed with a passphrase")
+            raise PassphraseNeededError(f"{self.path} is encrypted with a passphrase")
         box = SecretBox(_derive(passphrase, bytes.fromhex(sealed.salt), sealed.operations, sealed.memory_bytes))
         try:
             plain = box.decrypt(bytes.fromhex(sealed.box))
         except CryptoError:
-            raise WrongPassphraseError(f"the passphrase does not open {self.path}") from None
+            raise WrongPassphraseError(f"the passphrase does not decrypt {self.path}") from None
         return _unhex(_decode_secrets(plain))
 
 
 def new_secrets(kind: Kind) -> dict[str, bytes]:
-    """Create independent secrets: an Ed25519 seed for each signing key, an X25519 secret for each sealing key."""
+    """Create independent secrets: an Ed25519 seed for each signing key, an X25519 secret for each encryption key."""
     return {name: random(32) for name in KEY_NAMES[kind]}
 
 
 def public_key(name: str, secret: bytes) -> bytes:
-    """Return the public key of a secret; ``name`` says whether it signs or opens.
+    """Return the public key of a secret; ``name`` says whether it signs or decrypts.
 
     Raises:
         KeyFileDamagedError: an unknown kind of key, or not 32 bytes.
     """
     if len(secret) != 32 or name not in SIGNING_KEYS | SEALING_KEYS:
-        raise KeyFileDamagedError("a key of a kind or size that is not known here")
+        raise KeyFileDamagedError("a key has an unknown kind or size")
     return public_key_of(secret) if name in SIGNING_KEYS else bindings.crypto_scalarmult_base(secret)
 
 
@@ -190,7 +190,7 @@ def create_key_file(
 
 
 def seal_anew(file: KeyFile, secrets: Mapping[str, bytes], passphrase: bytes) -> KeyFile:
-    """Seal a file's secrets with another passphrase; after a crash, either the old or the new file exists."""
+    """Encrypt a file's secrets with another passphrase; after a crash, either the old or the new file exists."""
     write_private(file.path, _render(file.kind, secrets, passphrase, file.inception), replace=True)
     return load_key_file(file.path)
 
@@ -210,7 +210,7 @@ def _render(kind: Kind, secrets: Mapping[str, bytes], passphrase: bytes | None, 
 
 
 def copy_key_file(source: KeyFile, path: Path) -> KeyFile:
-    """Write a copy of a key file, sealed as it is.
+    """Write a copy of a key file, encrypted as it is.
 
     Raises:
         KeyFileExistsError: the name is taken.
@@ -244,9 +244,9 @@ def load_key_file(path: Path) -> KeyFile:
     if set(content.public) != set(KEY_NAMES[content.kind]):
         raise KeyFileDamagedError(f"{path} does not hold the keys of a {content.kind}")
     if (content.sealed is None) == (content.secrets is None):
-        raise KeyFileDamagedError(f"{path} holds its secrets neither sealed nor as a test key")
+        raise KeyFileDamagedError(f"{path} holds its secrets neither encrypted nor as a test key")
     if content.inception is not None and "signing" not in content.public:
-        raise KeyFileDamagedError(f"{path} holds no person's keys, yet names a DID's")
+        raise KeyFileDamagedError(f"{path} names a DID, but has no signing key of a person")
     inception = None if content.inception is None else bytes.fromhex(content.inception)
     return KeyFile(path, content.kind, _unhex(content.public), inception, content)
 

@@ -87,7 +87,7 @@ def sync_folder(folder: Path) -> None:
 
 
 def rights_of_others(file: os.stat_result) -> int:
-    """Return the bits of a mode that let other users in. The group in ``GROUP_VARIABLE`` does not count as others."""
+    """Return the bits of a mode that give other users access. The group in ``GROUP_VARIABLE`` is exempt."""
     is_own_group = os.environ.get(GROUP_VARIABLE, "").strip() == str(file.st_gid)
     return stat.S_IMODE(file.st_mode) & (0o007 if is_own_group else 0o077)
 
@@ -103,5 +103,5 @@ def read_private(path: Path, size_bytes_max: int) -> bytes:
         found = os.fstat(file.fileno())
         if rights := rights_of_others(found):
             in_pod = f" (if its group is a pod's fsGroup, set {GROUP_VARIABLE}={found.st_gid})"
-            raise PrivateFileError(f"other users can touch {path}{'' if rights & 0o007 else in_pod}")
+            raise PrivateFileError(f"other users can access {path}{'' if rights & 0o007 else in_pod}")
         return file.read(size_bytes_max + 1)

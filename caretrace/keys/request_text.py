@@ -1,4 +1,4 @@
-"""The text that the author of a request to a hospital signs (docs/spec/messages.md). It is not a call."""
+"""The text that the author of a request to a hospital signs (docs/spec/messages.md). It is not a transaction."""
 
 from hashlib import sha256
 

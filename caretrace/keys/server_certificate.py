@@ -33,7 +33,7 @@ class ServerCertificate:
         return self._context
 
     def ends_s(self) -> dict[str, int]:
-        """Return when the certificates that a new connection would use end, in seconds since 1970, by file."""
+        """Return when the certificates that a new connection would use expire, in seconds since 1970, by file."""
         self.context()
         return self._ends_s
 
