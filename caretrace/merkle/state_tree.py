@@ -25,7 +25,7 @@ if list_tree.IS_COMPILED:
 HASH_BYTES = list_tree.HASH_BYTES
 FANOUT = 16
 DEPTH_MAX = 5
-# A snapshot has 4096 parts. With a million entries, each has about 50 KiB.
+# A snapshot has 4096 chunks ("parts"). With a million entries, each has about 50 KiB.
 PART_DIGITS_MAX = 3
 SPLITS_SINCE = 3
 BUCKET_ENTRIES_MAX = 16
@@ -122,17 +122,17 @@ def node_hash(children: bytes | bytearray) -> bytes:
 
 
 def part_digits(depth: int) -> int:
-    """Return how many digits of the key hash identify a part: a subtree of the state that is sent by itself."""
+    """Return how many digits of the key hash identify a snapshot chunk ("part"), a subtree of the state."""
     return min(depth, PART_DIGITS_MAX)
 
 
 def part_count(depth: int) -> int:
-    """Return the number of parts of a state."""
+    """Return the number of chunks in a snapshot of the state."""
     return 1 << 4 * part_digits(depth)
 
 
 def part_root(leaves: Mapping[bytes, bytes], depth: int, *, splits: bool = False) -> bytes:
-    """Return the hash of a part, from its leaf hashes by key hash."""
+    """Return the hash of a snapshot chunk, from its leaf hashes by key hash."""
     buckets: dict[int, dict[bytes, bytes]] = {}
     width = 1 << 4 * (depth - part_digits(depth))
     for key_hash, leaf in leaves.items():
@@ -146,7 +146,7 @@ def part_root(leaves: Mapping[bytes, bytes], depth: int, *, splits: bool = False
 
 
 def root_of_parts(hashes: bytes) -> bytes:
-    """Return the root of a state from the hashes of its parts, in order."""
+    """Return the root of a state from the hashes of its snapshot chunks, in order."""
     while len(hashes) > HASH_BYTES:
         hashes = _above(hashes)
     return hashes
@@ -249,7 +249,7 @@ class StateTree:
         self.root = prepared.root
 
     def part_hashes(self) -> bytes:
-        """Return the hashes of all parts, in order."""
+        """Return the hashes of all snapshot chunks, in order."""
         return bytes(self._levels[self.depth - part_digits(self.depth)])
 
     def hashes(self) -> dict[int, bytes]:
