@@ -1,4 +1,4 @@
-"""What a client asks a node about requests to read records."""
+"""API operations on access requests and their permits."""
 
 from msgspec import Struct, field
 
@@ -14,7 +14,7 @@ class OnePermit(Struct, frozen=True):
 
 
 class AccessesQuestion(Struct, frozen=True, omit_defaults=True):
-    """The requests about a patient or by a practitioner. ``fold`` combines repeated ones within each page."""
+    """Selects the accesses to a patient or by a practitioner. ``fold`` combines repeated ones within each page."""
 
     patient: str | None = None
     practitioner: str | None = None

@@ -1,4 +1,4 @@
-"""The endpoints of hospitals' own access logs. Their clients sign passes, or check lines against seals."""
+"""Endpoints of hospitals' access logs. Their clients sign passes, or check entries against checkpoints."""
 
 from caretrace.operations.operation import Endpoint
 

@@ -1,4 +1,4 @@
-"""What a client asks a node about consents, care teams, and requests for a consent."""
+"""API operations on consents, care teams, and requests for a consent."""
 
 from typing import Annotated
 
@@ -29,7 +29,7 @@ class OneRequest(Struct, frozen=True):
 
 
 class RequestsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The requests to a patient or those of a practitioner, by DID. With ``open``, only those that can be answered."""
+    """Selects the consent requests to a patient or by a practitioner, by DID. With ``open``, only pending ones."""
 
     patient: str | None = None
     practitioner: str | None = None
@@ -37,9 +37,9 @@ class RequestsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Check(Struct, forbid_unknown_fields=True, frozen=True, omit_defaults=True, kw_only=True):
-    """A question for ``consent check``: about a purpose, or about a study.
+    """A request for ``consent check``: about a purpose, or about a study.
 
-    If ``as`` is the patient's own DID, the answer explains the decision. With ``records`` instead of ``record``, it
+    If ``as`` is the patient's own DID, the response explains the decision. With ``records`` instead of ``record``, it
     names those that would be refused if they were requested together; ``case`` is then an emergency to cite.
     """
 

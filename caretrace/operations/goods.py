@@ -1,4 +1,4 @@
-"""The acts on goods that a member asks of its node, for ``Client.goods.carry_out``. They take DIDs and whole ids."""
+"""Supply chain operations ("acts") for ``Client.goods.carry_out``. They take DIDs and whole ids."""
 
 from typing import Annotated
 
@@ -13,7 +13,7 @@ _Text = Annotated[str, msgspec.Meta(max_length=128)]
 
 
 class Form(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True, omit_defaults=True):
-    """The base of all requests."""
+    """The base of all supply chain requests."""
 
 
 class NumberedPacks(Form, frozen=True, kw_only=True):
@@ -25,7 +25,7 @@ class NumberedPacks(Form, frozen=True, kw_only=True):
 
 
 class Packs(NumberedPacks, frozen=True, kw_only=True):
-    """The same, or a ``quantity`` of packs of a lot that has no serial numbers."""
+    """Packs by serial number, or a ``quantity`` of packs of a lot that has no serial numbers."""
 
     quantity: Annotated[int, msgspec.Meta(ge=1, le=SERIES_UNITS_MAX)] | None = None
 
@@ -111,7 +111,7 @@ class Issue(Packs, frozen=True, kw_only=True):
 
 
 class Implant(Single, frozen=True, kw_only=True):
-    """An implanted device, and the patient's DID. With ``serial_unknown``, only its lot is noted, without a call."""
+    """An implanted device, and the patient's DID. With ``serial_unknown``, only its lot is stored, off the ledger."""
 
     patient: _Text
     serial_unknown: bool = False

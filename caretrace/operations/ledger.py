@@ -1,4 +1,4 @@
-"""What a client asks a node about single blocks and transactions."""
+"""API operations on single blocks and transactions."""
 
 from msgspec import Struct
 

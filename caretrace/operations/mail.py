@@ -1,4 +1,4 @@
-"""What a person asks a node about messages by e-mail."""
+"""API operations on a person's e-mail notifications."""
 
 from typing import Annotated, Literal
 

@@ -1,4 +1,4 @@
-"""What a client asks a node about members, their proposals, and evidence against them."""
+"""API operations on members, their proposals, and evidence against them."""
 
 from msgspec import Struct
 

@@ -1,4 +1,4 @@
-"""What a client asks a node about the node itself, and about the newest blocks."""
+"""API operations on the node's status and its newest blocks."""
 
 from msgspec import Struct
 
@@ -8,7 +8,7 @@ from caretrace.operations.operation import NoQuestion, Operation
 
 
 class BlocksQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """How many blocks below the height ``before`` to list, and how many calls of each to examine."""
+    """How many blocks below the height ``before`` to list, and how many transactions of each to examine."""
 
     before: int | None = None
     limit: int = 5

@@ -1,4 +1,4 @@
-"""What a privacy officer asks a node. Names travel in bodies, because addresses may be logged."""
+"""API operations for privacy officers. Names are sent in request bodies, because URLs may be logged."""
 
 from typing import Annotated, Literal
 
@@ -16,7 +16,7 @@ Verdict = Literal["justified", "unjustified", "unclear"]
 
 
 class Judgement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An officer's verdict on one look of a list, or on all looks of a case."""
+    """An officer's verdict on one access of a list, or on all accesses of a privacy case."""
 
     look: Text
     verdict: Verdict
@@ -24,7 +24,7 @@ class Judgement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class OfficerQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """``by`` says who asks, unless they have logged in."""
+    """The base of a privacy officer's requests. ``by`` names the officer, unless they have logged in."""
 
     by: Text = ""
 
@@ -55,9 +55,9 @@ class PeriodQuestion(OfficerQuestion):
 
 
 class CasesQuestion(PeriodQuestion):
-    """A period, how many cases to show, and how many looks of each. With a ``case``, only that one is shown.
+    """A period, how many cases to show, and how many accesses of each. With a ``case``, only that one is shown.
 
-    With a ``list_id`` instead of a period, the answer has that list with its newest verdicts, and comes at once.
+    With a ``list_id`` instead of a period, the response has that list with its newest verdicts, and comes at once.
     """
 
     looks: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 20
@@ -78,7 +78,7 @@ class BreachQuestion(AccountsQuestion, kw_only=True):
 
 
 class NewReview(OfficerQuestion):
-    """The verdicts on a list of unusual accesses or cases. With ``keep_open``, the next list still has its lines."""
+    """The verdicts on a list of unusual accesses or cases. With ``keep_open``, the next list keeps its entries."""
 
     list_id: Text = ""
     note: Text = ""
@@ -87,7 +87,7 @@ class NewReview(OfficerQuestion):
 
 
 class NewMistake(OfficerQuestion, kw_only=True):
-    """Why a ``delivery`` is mistaken, or the ``line`` with this number in the list of a ``patient``."""
+    """Why a log ``delivery`` is mistaken, or the entry with the id ``line`` in the access list of a ``patient``."""
 
     reason: Text
     delivery: Text = ""

@@ -1,4 +1,4 @@
-"""What a hospital's desk asks its node about patients' numbers and files."""
+"""API operations of the registration desk on patients' MRNs ("numbers"), names and charts ("files")."""
 
 from datetime import date
 from typing import Annotated
@@ -16,13 +16,13 @@ Reason = Annotated[str, Meta(max_length=512, pattern=r"\S")]
 
 
 class OneNumber(Struct, frozen=True):
-    """A hospital's number for a patient."""
+    """A patient's MRN."""
 
     number: str
 
 
 class NumbersToMove(Struct, forbid_unknown_fields=True, kw_only=True):
-    """Numbers, and the patient to whom they belong. ``MoveWish`` explains the options."""
+    """MRNs to move, the patient to whom they belong, and the options of the move."""
 
     numbers: Annotated[tuple[ShortText, ...], Meta(min_length=1, max_length=64)]
     patient: str
@@ -35,14 +35,14 @@ class NumbersToMove(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NameToForget(Struct, forbid_unknown_fields=True):
-    """The number or the DID of the patient to forget."""
+    """The MRN or the DID of the patient to forget."""
 
     number: ShortText = ""
     patient: ShortText = ""
 
 
 class CheckedIdentity(Struct, forbid_unknown_fields=True):
-    """``key`` is the patient's new key or the guardian, as a DID."""
+    """An identity check at the registration desk. ``key`` is the patient's new key or the guardian, as a DID."""
 
     patient: ShortText
     key: ShortText
@@ -51,7 +51,7 @@ class CheckedIdentity(Struct, forbid_unknown_fields=True):
 
 
 class ObjectionChange(Struct, forbid_unknown_fields=True):
-    """The number of a patient who objects to a file without a key, or no longer does."""
+    """The MRN of a patient who objects to a chart without a key, or no longer does."""
 
     number: ShortText
     withdraw: bool = False
@@ -59,7 +59,7 @@ class ObjectionChange(Struct, forbid_unknown_fields=True):
 
 
 class FreezeChange(Struct, forbid_unknown_fields=True):
-    """A file to freeze, or with ``frozen`` false to open again."""
+    """A chart to freeze, or with ``frozen`` false to unfreeze."""
 
     patient: ShortText
     reason: Reason
@@ -68,7 +68,7 @@ class FreezeChange(Struct, forbid_unknown_fields=True):
 
 
 class WrongClaim(Struct, forbid_unknown_fields=True):
-    """The number of a file that the wrong person has claimed, and the right ``patient`` if they have a key."""
+    """The MRN of a chart that the wrong person has claimed, and the right ``patient`` if they have a key."""
 
     number: ShortText
     reason: Reason
@@ -77,7 +77,7 @@ class WrongClaim(Struct, forbid_unknown_fields=True):
 
 
 class Separation(Struct, forbid_unknown_fields=True):
-    """The file ``other`` is not the ``patient``'s, although the node has taken it for theirs."""
+    """The chart ``other`` is not the ``patient``'s, although the node has taken it for theirs."""
 
     patient: ShortText
     other: ShortText
@@ -86,7 +86,10 @@ class Separation(Struct, forbid_unknown_fields=True):
 
 
 class TypedName(Struct, forbid_unknown_fields=True, kw_only=True):
-    """What the desk types. ``same_person`` confirms another name or birth date; ``replaces`` is a wrong number."""
+    """A patient's demographics, as entered at the registration desk.
+
+    ``same_person`` confirms another name or birth date. ``replaces`` is a wrong MRN.
+    """
 
     number: ShortText
     given: NameText = ""
@@ -100,7 +103,7 @@ class TypedName(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NameSearch(Struct, forbid_unknown_fields=True):
-    """What somebody has typed to find a patient."""
+    """The criteria of a patient search: MRN (``number``), name and birth date."""
 
     number: NameText = ""
     name: NameText = ""
@@ -110,7 +113,7 @@ class NameSearch(Struct, forbid_unknown_fields=True):
 
 
 class SearchesQuestion(Struct, frozen=True, omit_defaults=True):
-    """The number of a patient whom the searches have shown, and their first and last day."""
+    """Filters the search log: by the MRN of a patient who was found, and by first and last day."""
 
     number: str | None = None
     first: date | None = field(default=None, name="from")

@@ -1,4 +1,4 @@
-"""What a client asks a node about patients, practitioners, and who acts for them."""
+"""API operations on patients, practitioners, and who acts for them."""
 
 from msgspec import Struct
 

@@ -1,4 +1,4 @@
-"""What a client asks a node about medicines and devices. A ``gtin`` has 14 digits."""
+"""API operations on medicines and devices. A ``gtin`` has 14 digits."""
 
 from typing import Annotated
 

@@ -1,4 +1,4 @@
-"""What a client asks a node about records and their corrections."""
+"""API operations on records and their corrections."""
 
 from msgspec import Struct
 
@@ -13,7 +13,7 @@ class OneRecord(Struct, frozen=True):
 
 
 class CorrectionsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The requests of a patient, or else those to the node's member. With ``open``, only those without an answer."""
+    """Selects the correction requests of a patient, or else to the node's member. With ``open``, unanswered ones."""
 
     patient: str | None = None
     open: bool = False

@@ -1,4 +1,4 @@
-"""What an operator asks a node about its copies of the hospital's EHR."""
+"""API operations on the synchronisation of charts from the hospital's EHR (the "source")."""
 
 from typing import Annotated
 
@@ -18,9 +18,9 @@ class ProblemsQuestion(Struct, frozen=True, omit_defaults=True):
 
 
 class FileToPull(Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """The patient whose file is compared with the EHR, and the answers to questions about its entries.
+    """The patient whose chart is compared with the EHR, and the decisions on its ambiguous entries.
 
-    ``other_person`` is the number of a patient of the EHR who does not belong in the file.
+    ``other_person`` is the MRN of a patient of the EHR who does not belong in the chart.
     """
 
     patient: ShortText

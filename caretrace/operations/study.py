@@ -1,4 +1,4 @@
-"""What a client asks a node about studies."""
+"""API operations on studies."""
 
 from msgspec import Struct
 
@@ -29,7 +29,7 @@ class StudyDescription(Struct, forbid_unknown_fields=True, frozen=True, omit_def
 
 
 class OneReader(Struct, frozen=True):
-    """The DIDs of a patient, and of somebody who may open their sealed choices."""
+    """The DIDs of a patient, and of somebody who may decrypt their research choices."""
 
     did: str
     reader: str

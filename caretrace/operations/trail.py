@@ -1,4 +1,4 @@
-"""What a client asks a node about audit trails. ``Client.trails`` also proves that of a patient."""
+"""API operations on audit trails. ``Client.trails`` also proves that of a patient."""
 
 from msgspec import Struct, field
 

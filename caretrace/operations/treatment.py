@@ -1,4 +1,4 @@
-"""What a client asks a node about treatments."""
+"""API operations on treatments."""
 
 from msgspec import Struct
 
