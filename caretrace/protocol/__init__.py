@@ -1,10 +1,11 @@
 """Values and their exact encoding, without I/O; every other package may import this one.
 
-* The calls and events of each subject: ``consent``, ``access``, ``emergency``, ``treatment``, ``record``, ``people``,
-  ``study``, ``product``, ``members``, ``own_log``. ``transaction`` collects the calls, and ``block`` the events.
-* What they are made of: ``codec``, ``declaring``, ``signatures``, ``codes``, ``ids``, ``gs1``, ``barcodes``.
-  The texts of refusals are in ``refusals``.
+* The transaction payloads ("calls") and events of each subject: ``consent``, ``access``, ``emergency``, ``treatment``,
+  ``record``, ``people``, ``study``, ``product``, ``members``, ``own_log`` (checkpoints of access logs). ``transaction``
+  collects the payloads, and ``block`` the events.
+* What they are made of: ``codec``, ``declaring``, ``signatures``, ``codes``, ``ids``, ``gs1``, ``barcodes``. The error
+  messages of refusals are in ``refusals``.
 * The chain: ``genesis``, ``block``, ``epochs``, ``versions``.
-* Files that anyone can verify: ``receipt``, ``trail``, ``erasure_certificate``, ``invite``, and the proof of a pack
-  in ``product_state``.
+* Files that anyone can verify: ``receipt``, ``trail``, ``erasure_certificate``, ``invite``, and the proof of a pack in
+  ``product_state``.
 """

@@ -1,4 +1,4 @@
-"""Calls and events about reading records: the request, the serving, and the reader's confirmation."""
+"""Transactions and events about reading records: the request, the serving, and the reader's confirmation."""
 
 from typing import Annotated
 
@@ -104,13 +104,13 @@ class AccessReceived(EventBase, frozen=True, tag="access.received"):
     member: MemberName
 
 
-# --- Several records in one call --------------------------------------------------------------------------------------
+# --- Several records in one transaction -------------------------------------------------------------------------------
 # From protocol version 2 on. The records are of one patient, and each is still decided by itself.
-# ``block.single_outcomes`` turns these events into those of single calls.
+# ``block.single_outcomes`` turns these events into those of single reads.
 
 
 READS_MAX = 64
-"""How many records one call may be about: with more, its outcome could be larger than outcomes may be."""
+"""The maximum number of records in one transaction. With more, its outcome could exceed the size limit."""
 _Some = Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
 
 
@@ -169,7 +169,7 @@ class PermittedRead(Value, frozen=True):
 
 
 class RefusedRead(Value, frozen=True):
-    """One record that may not be read: the code of the refusal, and the argument at fault, as for a single call."""
+    """One record that may not be read: the code of the refusal, and the argument at fault."""
 
     record: Bytes32
     code: Annotated[str, msgspec.Meta(pattern=r"\A[a-z_.]{1,64}\Z")]
@@ -231,7 +231,7 @@ class ReadsServed(_JointEvent, frozen=True, tag="access.served/2", kw_only=True)
 
     @property
     def accesses(self) -> tuple[bytes, ...]:
-        """What is served."""
+        """The ids of the served accesses."""
         return tuple(each.access for each in self.reads)
 
     @property
@@ -249,7 +249,7 @@ class ReadsReceived(_JointEvent, frozen=True, tag="access.received/2"):
 
     @property
     def accesses(self) -> tuple[bytes, ...]:
-        """What was received."""
+        """The ids of the confirmed accesses."""
         return tuple(each.access for each in self.reads)
 
     @property
@@ -273,7 +273,7 @@ JointRead = ReadsDecided | ReadsServed | ReadsReceived
     since=1,
 )
 class NoteListing(Value, frozen=True):
-    """Note that the member showed the list of a patient's records: to ``practitioner``, or to its own operator."""
+    """Record that the member showed the list of a patient's records: to ``practitioner``, or to its own operator."""
 
     patient: Bytes32
     practitioner: Bytes32 | None

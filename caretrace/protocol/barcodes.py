@@ -89,7 +89,7 @@ def digital_link(elements: Elements, resolver: str = "https://id.gs1.org") -> st
     """
     key = next((ai for ai in elements if _KEY.fullmatch(ai)), None)
     if key is None:
-        raise Gs1Error("link", "takes a GTIN, SSCC, GLN or another key to begin with")
+        raise Gs1Error("link", "must begin with a GTIN, SSCC, GLN or another GS1 key")
     path = [key, *(ai for ai in _QUALIFIERS.get(key, ()) if ai in elements)]
     link = "".join(f"/{ai}/{_escaped(elements[ai])}" for ai in path)
     rest = "&".join(f"{ai}={_escaped(value)}" for ai, value in elements.items() if ai not in path)

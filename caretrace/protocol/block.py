@@ -46,7 +46,7 @@ Datum = Uint | Word
 
 
 class Refused(EventBase, frozen=True, tag="refused"):
-    """Why a call was refused, under version 0: the argument at fault, if there is one, and the rule in words."""
+    """Why a transaction was refused, under version 0: the argument at fault, if there is one, and a message."""
 
     subjects = ()
 
@@ -55,7 +55,7 @@ class Refused(EventBase, frozen=True, tag="refused"):
 
 
 class RefusedFor(EventBase, frozen=True, tag="call.refused"):
-    """Why a call was refused, from version 1 on: the argument at fault, if there is one, and facts by name."""
+    """Why a transaction was refused, from version 1 on: the argument at fault, if there is one, and facts by name."""
 
     subjects = ()
 
@@ -64,7 +64,7 @@ class RefusedFor(EventBase, frozen=True, tag="call.refused"):
 
 
 class SignedBy(EventBase, frozen=True, tag="call.signed_by"):
-    """Whose key signed a refused call that names nothing else, if that key is not the one in their DID."""
+    """Whose key signed a refused transaction that names nothing else, if that key is not the one in their DID."""
 
     subjects = ("person",)
 
@@ -272,7 +272,7 @@ class _Kind(msgspec.Struct, array_like=True):
 
 
 class RawOutcome(Value, frozen=True):
-    """An outcome as verifiers read it: a later protocol version may have events that this program does not know."""
+    """An outcome as verifiers read it: a later protocol version may have events that this release does not know."""
 
     source: Literal["transaction", "due"]
     id: Bytes32
@@ -359,7 +359,7 @@ def verify_certificate(
         CertificateError: wrong epoch, duplicate or unknown signers, too few signers, or an invalid signature.
     """
     if certificate.epoch != validators.epoch:
-        raise CertificateError(f"of epoch {certificate.epoch}, not {validators.epoch}")
+        raise CertificateError(f"the certificate is of epoch {certificate.epoch}, not {validators.epoch}")
     signers = certificate.signers
     if len(signers) != len(certificate.signatures) or len(signers) < validators.quorum:
         raise CertificateError(f"{len(signers)} signers, a quorum is {validators.quorum}")
@@ -405,7 +405,7 @@ def transactions_root(leaves: Sequence[bytes]) -> bytes:
 
 
 def single_outcomes(outcome: Outcome) -> tuple[Outcome, ...]:
-    """Split an outcome about several records into one for each, in the form of single calls. Keep other outcomes."""
+    """Split an outcome about several records into one for each, as if it were sent alone. Keep other outcomes."""
     event = outcome.events[0] if outcome.events else None
     if isinstance(event, RecordRegistered) and len(outcome.events) > 1:
         return tuple(Outcome(outcome.source, outcome.id, outcome.code, (each,)) for each in outcome.events)

@@ -61,7 +61,7 @@ class Form(Generic[T]):
 
     @override
     def __reduce__(self) -> tuple[Any, ...]:
-        # A decoder cannot be pickled or copied, and each receipt has the form of its call.
+        # A decoder cannot be pickled or copied, and each receipt has the form of its payload.
         return Form, (self._value_type, self.size_bytes_max)
 
     def decode(self, data: bytes) -> T:

@@ -1,4 +1,4 @@
-"""The codes that calls may contain: record categories, labels, purposes of use, roles and actions."""
+"""The codes that transactions may contain: record categories, labels, purposes of use, roles and actions."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -20,8 +20,8 @@ class Category:
 
     ``system`` and ``code`` are its FHIR or LOINC coding. ``resource_types`` are the FHIR R4 resources that belong to
     this category unless their own coding names another (for an Observation, in ``Observation.category``). ``since`` is
-    the protocol version from which on calls may name it. On networks with an earlier one, records
-    that have no other category are filed under ``instead``.
+    the protocol version from which on transactions may name it. On networks with an earlier one, records
+    that have no other category are classified as ``instead``.
     """
 
     name: str
@@ -33,7 +33,7 @@ class Category:
     instead: str = "document"
 
 
-# Sealed locations of records refer to categories by their position here. Add new ones at the end.
+# Encrypted locations of records refer to categories by their position here. Add new ones at the end.
 CATEGORIES: dict[str, Category] = {
     category.name: category
     for category in (
@@ -116,12 +116,12 @@ CATEGORIES: dict[str, Category] = {
 
 
 def categories_in(version: int) -> tuple[str, ...]:
-    """Return the categories that calls may name in a protocol version."""
+    """Return the categories that transactions may name in a protocol version."""
     return tuple(category.name for category in CATEGORIES.values() if category.since <= version)
 
 
 def supported_categories(names: Iterable[str], version: int) -> tuple[str, ...]:
-    """Return the categories under which a protocol version files a record that belongs to these."""
+    """Return the categories under which a protocol version classifies a record that belongs to these."""
     known = categories_in(version)
     found = tuple(name for name in names if name in known)
     return found or tuple(dict.fromkeys(CATEGORIES[name].instead for name in names)) or ("document",)
@@ -281,7 +281,7 @@ EMERGENCY_CATEGORIES = (
     *("laboratory", "imaging", "medication", "condition", "procedure", "immunization", "allergy", "vital-signs"),
     *("note", "document", "device"),
 )
-"""The categories that an emergency may open. No emergency needs a genetic analysis.
+"""The categories that an emergency may cover. No emergency needs a genetic analysis.
 
 Emergencies that name no category write this list into the ledger's state: it never changes for a released version.
 """

@@ -1,4 +1,4 @@
-"""Calls and events about consents: provisions, grants, exclusions, care teams, and requests for a consent."""
+"""Transactions and events about consents: provisions, grants, exclusions, care teams, and requests for a consent."""
 
 import re
 from typing import Annotated, Literal
@@ -121,7 +121,7 @@ class Exclude(Value, frozen=True):
 
 
 CLOSING = Provision(effect="deny", actions=("read", "correct", "share"))
-"""An exclusion with this provision, also for emergencies, closes a file: hospitals then copy nothing into it."""
+"""An exclusion with this provision, also for emergencies, closes a chart: hospitals then copy nothing into it."""
 
 
 @method("consent.end_exclusion", signers=_WHO_ENDS, action="end-exclusion")
@@ -184,7 +184,7 @@ class ExclusionEnded(EventBase, frozen=True, tag="consent.exclusion_ended"):
 
 
 CARE_TEAM_SIZE_MAX = 64
-"""The maximum number of practitioners in a care team, and that one call may add or remove."""
+"""The maximum number of practitioners in a care team, and that one transaction may add or remove."""
 
 _Practitioners = Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=CARE_TEAM_SIZE_MAX)]
 
@@ -193,8 +193,8 @@ _Practitioners = Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=CARE_TEA
 class ChangeCareTeam(Value, frozen=True):
     """Make a care team, or add practitioners to it and remove others; a delegate names the ``patient``.
 
-    ``team`` is None for a new one. The call names who joins and who leaves, not the resulting list. So two changes at
-    the same time do not undo each other.
+    ``team`` is None for a new one. The transaction names who joins and who leaves, not the resulting list. So two
+    changes at the same time do not undo each other.
     """
 
     team: Bytes32 | None
@@ -228,7 +228,7 @@ _Categories = Annotated[tuple[Code, ...], msgspec.Meta(max_length=CATEGORIES_MAX
 class AskForConsent(Value, frozen=True):
     """Ask a patient for a consent to read until a time in seconds. Without ``categories`` it is for all records.
 
-    ``words`` tell the patient why, sealed to each reader. ``login`` is as for a read.
+    ``words`` tell the patient why, encrypted to each reader. ``login`` is as for a read.
     """
 
     patient: Bytes32

@@ -1,6 +1,6 @@
-"""How each subject declares its part of the ledger: calls, events, and tables of the state.
+"""How each subject declares its part of the ledger: methods, events, and tables of the state.
 
-A call is declared by ``@method`` on its arguments, an event by its class attributes, and a table by ``Table``.
+A method is declared by ``@method`` on its payload, an event by its class attributes, and a table by ``Table``.
 """
 
 from collections.abc import Callable, Mapping
@@ -15,25 +15,25 @@ from caretrace.protocol.codec import Form, Value, encode
 if IS_COMPILED:
     from caretrace.merkle import compiled
 
-# --- Calls and events -------------------------------------------------------------------------------------------------
+# --- Methods and events -----------------------------------------------------------------------------------------------
 
 ARGUMENTS_BYTES_MAX = 12 * 1024
 Arguments = TypeVar("Arguments", bound=Value)
 
 
 class Method(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """The properties of a call. Its rule is in ``node/ledger/contracts``.
+    """The properties of a contract method. Its rule is in ``node/ledger/contracts``.
 
     Attributes:
         name: how transactions name it, such as ``consent.revoke``.
         arguments: the struct of its arguments; ``form`` decodes it.
-        signers: who signs, in order, in words; for the specification.
+        signers: who signs, in order, as prose; for the specification.
         action: what the trail calls it.
-        urgent: urgent calls come first in a block, so that a primary cannot put its own before them.
+        urgent: such transactions come first in a block, so that a primary cannot put its own before them.
         by_member: the trail names the paying member as the actor, not the first signer.
         sponsored: a member's node adds its service key as the last signer when its operator asks for it.
-        paid_by_other: another member's node may pay for the call and sign last, so that nothing names the holder.
-        since: the protocol version from which on the call exists.
+        paid_by_other: another member's node may pay and sign last, so that nothing names the holder.
+        since: the protocol version from which on the method exists.
     """
 
     name: str
@@ -63,7 +63,7 @@ def method(
     paid_by_other: bool = False,
     since: int = 0,
 ) -> Callable[[type[Arguments]], type[Arguments]]:
-    """Declare a call by the struct of its arguments; the parameters are the attributes of ``Method``."""
+    """Declare a method by the struct of its arguments; the parameters are the attributes of ``Method``."""
 
     def declare(arguments: type[Arguments]) -> type[Arguments]:
         form: Form[Any] = Form(arguments, ARGUMENTS_BYTES_MAX)
@@ -89,7 +89,7 @@ class EventBase(Value, frozen=True):
 
     Attributes:
         subjects: the fields, or properties, that hold identifiers. The event is in the trail of each.
-        action: what the trail calls the event. Without it the trail shows the call instead.
+        action: what the trail calls the event. Without it the trail shows the method instead.
         actors: the fields that say who acted. The first that is not None counts; the next, if it is a person, is whom
             it was done for.
     """
@@ -124,7 +124,7 @@ class StateReader(Protocol):
 class Layer(dict[bytes, bytes | None]):
     """Entries on top of others. ``layer[key]`` asks ``below`` if the layer lacks the key; None means no entry.
 
-    A block reads about twenty entries for each call, so a read through layers must not call a Python function.
+    A block reads about twenty entries for each transaction, so a read through layers must not call a Python function.
     """
 
     __slots__ = ("__missing__",)
@@ -192,7 +192,8 @@ class _Decoded(dict[bytes, V]):
 
     def __missing__(self, value: bytes) -> V:
         decoded = self._decode(value)
-        # Attack: long values that differ with each call, and take twenty times their length once they are decoded.
+        # Attack: long values that differ with each transaction, and take twenty times their length once they are
+        # decoded.
         if len(value) <= KEPT_BYTES_MAX:
             if len(self) >= KEPT_MAX:
                 self.clear()
@@ -210,7 +211,7 @@ def _getter(word: bytes, decoded: Mapping[bytes, Any], default: Any, /) -> Any:
     return get
 
 
-# A call reads about twenty entries.
+# A transaction reads about twenty entries.
 make_key, getter = (compiled.make_key, compiled.getter) if IS_COMPILED else (_make_key, _getter)  # type: ignore[possibly-undefined]
 
 

@@ -1,4 +1,4 @@
-"""Calls and events about emergencies: a practitioner opens one, and others agree to it and review it."""
+"""Transactions and events about emergencies (break-glass access): opening, agreement and review."""
 
 from collections.abc import Sequence
 from typing import Annotated, Literal
@@ -8,7 +8,7 @@ import msgspec
 from caretrace.protocol.codec import Bytes32, Code, MemberName, Uint, Value
 from caretrace.protocol.declaring import EventBase, method
 
-# --- Calls ------------------------------------------------------------------------------------------------------------
+# --- Transactions -----------------------------------------------------------------------------------------------------
 
 
 CATEGORIES_MAX = 64
@@ -17,13 +17,13 @@ WORDS_SEALED_BYTES = 560
 VOUCH_S = 15 * 60
 """How long an agreement to an emergency is valid."""
 NUMBER_DIGITS = 12
-"""The number of a refused emergency is the beginning of its transaction: short enough for a call, too long to guess."""
+"""A refused emergency's number is a prefix of its transaction id: short enough to dictate, too long to guess."""
 Verdict = Literal["justified", "unjustified"]
 """The verdict of a review."""
 
 
 class SealedWords(Value, frozen=True):
-    """What a practitioner says in words, sealed to one X25519 key (docs/spec/records.md, Seals)."""
+    """A written justification, encrypted to one X25519 key (docs/spec/records.md, Seals)."""
 
     reader: Bytes32
     sealed: Annotated[bytes, msgspec.Meta(min_length=WORDS_SEALED_BYTES, max_length=WORDS_SEALED_BYTES)]

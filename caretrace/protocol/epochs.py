@@ -103,7 +103,7 @@ def _check_reopening(link: ReopenedLink, chain_id: bytes, ended: ValidatorSet, v
         raise ReopeningError(f"a recovery is not of this network's epoch {ended.epoch}")
     block = (link.header.height, link.header.digest(), link.result.digest())
     if (reopening.height, reopening.digest, reopening.result) != block:
-        raise ReopeningError("a recovery names another block than it brings")
+        raise ReopeningError("a recovery names another block than the one that it contains")
     _check_next(reopening, ended, validators_min)
     _check_keys(reopening, ended)
     _check_signatures(link, ended)
@@ -116,7 +116,7 @@ def _check_next(reopening: Reopening, ended: ValidatorSet, validators_min: int) 
     count = len(after.validators)
     least = 1 if reopening.allow_fewer or ended.engine != "pbft" else validators_min
     if not least <= count <= VALIDATORS_MAX:
-        raise ReopeningError(f"a recovery hands over to {count} validators, and at least {least} are asked for")
+        raise ReopeningError(f"a recovery hands over to {count} validators, and at least {least} are required")
     if any(a.name >= b.name for a, b in pairwise(after.validators)):
         raise ReopeningError("a recovery's validators are not distinct members in order")
 
@@ -135,11 +135,11 @@ def _check_keys(reopening: Reopening, ended: ValidatorSet) -> None:
         if was is not None and keys is None and was.node_key != validator.node_key:
             raise ReopeningError(f"a recovery changes the node key of {validator.name} alone")
     if new:
-        raise ReopeningError("a recovery states keys of a member that does not validate by it")
+        raise ReopeningError("a recovery states keys of a member that is not in its validator set")
     for keys in reopening.keys:
         sound = is_sound_signing_key(keys.node_key) and is_sound_signing_key(keys.service_key)
         if not sound or not is_sound_sealing_key(keys.encryption_key):
-            raise ReopeningError(f"a recovery states a key of {keys.name} that is not sound")
+            raise ReopeningError(f"a recovery states a key of {keys.name} that is not secure")
 
 
 def _check_signatures(link: ReopenedLink, ended: ValidatorSet) -> None:
@@ -312,7 +312,7 @@ class Epochs:
         try:
             verify_certificate(certificate, VoteType.COMMIT, self.chain_id, by)
         except CertificateError as error:
-            raise EpochError(f"a link's certificate does not hold: {error}") from None
+            raise EpochError(f"a link's certificate is invalid: {error}") from None
 
     def append(self, link: Link) -> None:
         """Add the next link, which was already verified."""
@@ -366,5 +366,5 @@ def _links_of(data: bytes, genesis: Genesis) -> tuple[Link, ...]:
     except DecodeError as error:
         raise EpochError(f"not a file of epochs: {error}") from None
     if (file.version, file.chain_id) != (EPOCHS_VERSION, genesis.chain_id):
-        raise EpochError("it is of another network, or of another version")
+        raise EpochError("the file of epochs is of another network, or of another version")
     return file.links

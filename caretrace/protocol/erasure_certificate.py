@@ -35,7 +35,7 @@ _BEGINS = b"\xa7erasure"
 class Holder(Value, frozen=True):
     """A member with the data key: why and until when it must keep the key, or when it destroyed it.
 
-    ``transaction`` is the call with which the member last said so.
+    ``transaction`` is the one with which the member last said so.
     """
 
     member: MemberName
@@ -158,11 +158,11 @@ def _check_said(record: bytes, entry: HoldersEntry, proven: Iterable[Proven]) ->
     said = {each.transaction.id: each.outcome.events for each in proven}
     asked = said.get(entry.transaction, ())
     if not any(isinstance(event, ErasureRequested) and event.record == record for event in asked):
-        raise ReceiptError("the receipt of the patient's wish is not in it")
+        raise ReceiptError("the certificate lacks the receipt of the patient's erasure request")
     for holder in entry.holders:
         told = said.get(holder.transaction, ()) if holder.transaction else ()
         answers = (event for event in told if isinstance(event, RecordDestroyed | RecordRetained))
         # The proved entry names this transaction as the holder's answer. The holder's successor may have signed it.
         is_proven = any(event.record == record for event in answers)
         if not holder.is_missing and not is_proven:
-            raise ReceiptError(f"the receipt of what {holder.member} answered is not in it")
+            raise ReceiptError(f"the certificate lacks the receipt of what {holder.member} answered")

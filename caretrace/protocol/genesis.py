@@ -190,9 +190,9 @@ def check_body(body: bytes) -> Genesis:
         raise GenesisError("no member is a validator")
     parameters = _parameters(value)
     if validators.engine == "raft" and parameters.rotation_blocks:
-        raise GenesisError("under raft nobody takes turns: rotation_blocks must be 0")
+        raise GenesisError("Raft does not rotate its leader: rotation_blocks must be 0")
     if len(voting) < parameters.validators_min:
-        raise GenesisError(f"{len(voting)} validators, and by its own rule at least {parameters.validators_min} found")
+        raise GenesisError(f"{len(voting)} validators, but validators_min is {parameters.validators_min}")
     chain_id = chain_id_of(body)
     return Genesis(value, chain_id, parameters, validators, _first_header(value.version, chain_id, validators))
 
@@ -210,7 +210,7 @@ def _check_members(members: tuple[Member, ...]) -> None:
     signing = [key for m in members for key in (m.organisation_key, m.node_key, m.service_key)]
     every = {*signing, *(member.encryption_key for member in members)}
     if len(every) != 4 * len(members):
-        raise GenesisError("no key may serve twice")
+        raise GenesisError("the same key is used twice")
     if not all(map(is_sound_signing_key, signing)):
         raise GenesisError("a signing key is not a sound Ed25519 key")
     if not all(is_sound_sealing_key(member.encryption_key) for member in members):
@@ -278,7 +278,7 @@ def load_file(data: bytes) -> Genesis:
     body, signatures = _parse_file(data)
     genesis = check_body(body)
     if set(signatures) != {member.name for member in genesis.body.members}:
-        raise GenesisError("not every founder has signed, or another has")
+        raise GenesisError("not every founder has signed, or a signer is not a founder")
     preimage = founding_preimage(genesis.chain_id)
     for member in genesis.body.members:
         try:

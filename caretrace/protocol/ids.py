@@ -1,4 +1,4 @@
-"""The register of things: every kind of thing that the ledger names by a typed id, such as ``c-mfrg…``.
+"""Every kind of object that the ledger names by a typed id, such as ``c-mfrg…``.
 
 The command line, the routes and the docs read it. ``THINGS`` in ``node/servers/api/authorization.py`` adds each kind's
 table in the state, and who may know of it.
@@ -14,13 +14,13 @@ _SHORT_ID = re.compile(rf"([a-z])-{DIGIT}{{1,52}}")
 
 
 class IdKind(Enum):
-    """A kind of thing.
+    """The kind of object that a typed id names.
 
     Attributes:
         letter: the first letter of its ids.
         noun: what messages and docs call it.
         listed_by: the command that shows its ids.
-        field: the name of the fields of events and answers that hold its id.
+        field: the name of the fields of events and responses that hold its id.
         prefix: what its ids begin with, such as ``r-``.
     """
 

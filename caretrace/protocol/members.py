@@ -1,4 +1,4 @@
-"""Calls and events about members: proposals and votes, keys, officers, evidence, and the addresses of their nodes."""
+"""Transactions and events about members: proposals and votes, keys, officers, evidence, and node addresses."""
 
 import re
 from collections.abc import Iterable
@@ -27,7 +27,7 @@ from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 
 
 OFFICERS_MAX = 3
-"""A transaction has at most four signatures. So one key can appoint three officers, who all sign, in one call."""
+"""A transaction has at most four signatures. So one key can appoint three officers, who all sign, at once."""
 OfficerKeys = Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=OFFICERS_MAX)]
 
 
@@ -52,7 +52,7 @@ class Admit(_Change, frozen=True, tag="admit"):
 
 
 class Join(Admit, frozen=True, kw_only=True, tag="join"):
-    """An admission that also decides whether the hospital is offered a seat, and whether it treats patients."""
+    """An admission that also decides whether the hospital may become a validator, and whether it treats patients."""
 
     role: Role
     treats: bool
@@ -77,7 +77,7 @@ class Remove(_Change, frozen=True, tag="remove"):
 
 
 class Appoint(_Change, frozen=True, tag="appoint"):
-    """A practitioner, enrolled by the member ``name``, gets an office, or loses it if none is named."""
+    """A practitioner, enrolled by the member ``name``, is appointed to a role (``office``); None ends that."""
 
     name: MemberName
     practitioner: Bytes32
@@ -143,11 +143,11 @@ FirstChange = Admit | SetRole | Remove | Appoint | AssignPrefix | SetRegulator
 SecondChange = FirstChange | SetTreating | SetTreatmentGround | Succeed | Reappoint
 """The changes that ``network.propose/2`` can name. This list is released too."""
 Change = SecondChange | Join
-"""All changes. A new kind needs a call of the draft version."""
+"""All changes. A new kind needs a method of the draft version."""
 
 
 # --- Upgrades ---------------------------------------------------------------------------------------------------------
-# A vote for a protocol version travels in a proposal that every program since version 0 understands. It assigns a
+# A vote for a protocol version travels in a proposal that every release since version 0 understands. It assigns a
 # company prefix that GS1 gives to nobody, and whose digits name the version and the minute at which it begins
 # (docs/spec/upgrades.md).
 
@@ -184,7 +184,7 @@ def proposed_upgrade(change: Change) -> Upgrade | None:
     return upgrade_of(change.prefix) if isinstance(change, AssignPrefix) else None
 
 
-# --- Calls ------------------------------------------------------------------------------------------------------------
+# --- Transactions -----------------------------------------------------------------------------------------------------
 
 
 @method("network.propose", signers="the officers of a member that validates", action="propose", by_member=True)
@@ -223,7 +223,7 @@ ProposalCall = Propose | ProposeAnyChange | ProposeJoining
 
 
 def proposal_call(change: Change, evidence: bytes | None = None) -> ProposalCall:
-    """Return the oldest call that can propose a change, so that it works in as many versions as possible."""
+    """Return the oldest payload that can propose a change, so that it works in as many versions as possible."""
     if isinstance(change, Join):
         return ProposeJoining(change, evidence)
     return Propose(change, evidence) if isinstance(change, FirstChange) else ProposeAnyChange(change, evidence)
@@ -247,7 +247,7 @@ class ReplaceKeys(Value, frozen=True):
 
 
 class SignedVote(Value, frozen=True):
-    """One of two votes at one place: its type, what it is for, and the signature under ``vote_preimage``."""
+    """One of two votes for one view and height: its type, what it is for, and the signature under ``vote_preimage``."""
 
     kind: Literal[1, 2, 3]
     digest: Bytes32
@@ -257,7 +257,7 @@ class SignedVote(Value, frozen=True):
 
 @method("network.evidence", signers="the reporting member's service key", action="report-equivocation", by_member=True)
 class Evidence(Value, frozen=True):
-    """Prove that a node key signed two votes for one place; the proof can be verified alone."""
+    """Prove that a node key signed two votes for one view and height; the proof can be verified alone."""
 
     node_key: Bytes32
     epoch: Uint
@@ -375,7 +375,7 @@ class EquivocationProven(EventBase, frozen=True, tag="network.equivocation"):
     height: Uint
 
 
-# --- Officers and seats -----------------------------------------------------------------------------------------------
+# --- Officers and the validator role ("seat") -------------------------------------------------------------------------
 
 
 @method(
@@ -398,7 +398,7 @@ class TakeSeat(Value, frozen=True):
 
 
 class SeatOffered(EventBase, frozen=True, tag="member.seat_offered"):
-    """The members let another one validate, as soon as its node takes the seat."""
+    """The members offered another one the validator role, which its node accepts with ``TakeSeat``."""
 
     subjects = ("organisation_key",)
 

@@ -1,4 +1,4 @@
-"""The seal of a hospital's own access log. After it, nobody can change the sealed lines unnoticed."""
+"""Checkpoints ("seals") of a hospital's access log ("own log"): Merkle roots that make changes detectable."""
 
 from hashlib import sha256
 
@@ -7,22 +7,22 @@ from caretrace.protocol.declaring import EventBase, method
 
 
 def seal_id(member: str, number: int) -> bytes:
-    """Return the id under which the ledger finds the transaction of a seal."""
+    """Return the id under which the ledger finds the transaction of a checkpoint."""
     return sha256(f"log/{member}/{number}".encode()).digest()
 
 
 @method("log.seal", signers="the member's service key", action="seal-log", by_member=True, since=3)
 class SealLog(Value, frozen=True):
-    """Seal the lines that the member's log has received since the previous seal."""
+    """Commit a checkpoint: the Merkle root of the member's access log entries since the previous checkpoint."""
 
     number: Uint
     root: Bytes32
 
 
 class LogSealed(EventBase, frozen=True, tag="log.sealed"):
-    """A member has sealed the next part of its own access log."""
+    """A member has committed the next checkpoint of its access log."""
 
-    # Attack: a member gives a patient's DID as the root, to add lines to that trail. So the root is no subject.
+    # Attack: a member gives a patient's DID as the root, to add entries to that trail. So the root is no subject.
     subjects = ("seal",)
     action = "seal-log"
     actors = ("member",)
@@ -33,5 +33,5 @@ class LogSealed(EventBase, frozen=True, tag="log.sealed"):
 
     @property
     def seal(self) -> bytes:
-        """The id of the seal."""
+        """The id of the checkpoint."""
         return seal_id(self.member, self.number)

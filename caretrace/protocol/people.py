@@ -1,4 +1,4 @@
-"""Calls and events about people: registration, keys, key recovery, delegates, guardians, links and moves."""
+"""Transactions and events about people: registration, keys, key recovery, delegates, guardians, links and moves."""
 
 from typing import Annotated, Literal
 
@@ -7,11 +7,11 @@ import msgspec
 from caretrace.protocol.codec import Bytes32, Code, MemberName, Uint, Value
 from caretrace.protocol.declaring import EventBase, method
 
-# --- Calls ------------------------------------------------------------------------------------------------------------
+# --- Transactions -----------------------------------------------------------------------------------------------------
 
 
 IdentityEvidence = Literal["photo-id", "birth-certificate", "court-order", "known-to-staff", "other"]
-"""What a hospital has seen before it gives an unclaimed file to somebody. Only that hospital stores it."""
+"""What a hospital has seen before it gives an unclaimed chart to somebody. Only that hospital stores it."""
 LINK_READERS = 8
 SEALED_LINK_BYTES = 176
 SealedLink = Annotated[bytes, msgspec.Meta(min_length=SEALED_LINK_BYTES, max_length=SEALED_LINK_BYTES)]
@@ -95,7 +95,7 @@ class Follow(Value, frozen=True):
 
 @method("identity.rotate_key", signers="the person's current key, then the new one", action="rotate-key", urgent=True)
 class RotateKey(Value, frozen=True):
-    """Replace a person's signing key, and their sealing key with it."""
+    """Replace a person's signing key, and their encryption key (``sealing_key``) with it."""
 
     sealing_key: Bytes32
 
@@ -328,7 +328,7 @@ class RecoveryEnded(EventBase, frozen=True, tag="recovery.ended"):
 
 
 class IdentityLinked(EventBase, frozen=True, tag="identity.linked"):
-    """A patient told some readers, under a seal, of another DID of theirs."""
+    """A patient told some readers, in encrypted form, of another DID of theirs."""
 
     subjects = ("patient",)
     action = "link"

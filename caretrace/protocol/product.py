@@ -1,11 +1,11 @@
-"""Calls and events about products, from their commission to their end. They name runs of units, not single units.
+"""Transactions and events of the supply chain. They name ranges ("runs") of units, not single units.
 
-A maker commissions units as a *series*, a list of serial numbers. The ledger contains only the RFC 6962 root of the
-list. A unit is then identified by its number in the list, so ten thousand units are one run of numbers. A Merkle path
-proves that a serial number is in the list (docs/adr/0038-units-in-runs.md).
+A manufacturer commissions units as a *series*, a list of serial numbers. The ledger contains only the RFC 6962 root of
+the list. A unit is then identified by its number in the list, so ten thousand units are one run of numbers. A Merkle
+path proves that a serial number is in the list (docs/adr/0038-units-in-runs.md).
 
-Each section has its calls, then their events. Events name units by number and holdings by id, and never reveal who
-holds them. ``since`` marks a call that a later protocol version has added.
+Each section has its transactions, then their events. Events name units by number and holdings by id, and never reveal
+who holds them. ``since`` marks a method that a later protocol version has added.
 """
 
 from typing import Annotated, Literal
@@ -15,7 +15,7 @@ import msgspec
 from caretrace.protocol.codec import Bytes32, MemberName, Uint, Value, tagged_digest
 from caretrace.protocol.declaring import EventBase, method
 
-# --- Units and goods, as calls and events name them -------------------------------------------------------------------
+# --- Units and goods, as transactions and events name them ------------------------------------------------------------
 
 
 SERIES_UNITS_MAX = 40_000
@@ -48,7 +48,7 @@ Finding = Literal["cleared", "illegitimate"]
 
 
 class Run(Value, frozen=True):
-    """Units with neighbouring numbers in one series."""
+    """A range of units with consecutive indexes in one series."""
 
     first: Number
     count: Count

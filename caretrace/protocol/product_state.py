@@ -110,7 +110,7 @@ class Stock(Value, frozen=True):
 class Transfer(Value, frozen=True):
     """A shipment in transit: the receiver's key, and until when the receiver can accept it.
 
-    After this time, the holding belongs to the sender again. This needs no call.
+    After this time, the holding belongs to the sender again. This needs no transaction.
     """
 
     receiver: bytes
@@ -260,12 +260,12 @@ def unit_count(runs: Sequence[Run]) -> int:
 
 
 def holds(runs: Sequence[Run], number: int) -> bool:
-    """Tell whether a unit is among these."""
+    """Tell whether the runs contain the unit with this index."""
     return any(run.first <= number < run.first + run.count for run in runs)
 
 
 def joined(runs: Runs, others: Runs) -> Runs:
-    """Return the units that are among these or those, both orderly."""
+    """Return the union of two sets of orderly runs."""
     found: list[Run] = []
     for run in sorted((*runs, *others), key=lambda run: run.first):
         if found and run.first <= found[-1].first + found[-1].count:
@@ -278,7 +278,7 @@ def joined(runs: Runs, others: Runs) -> Runs:
 
 
 def without(runs: Runs, others: Runs) -> Runs:
-    """Return the units that are among these and not among those, both orderly."""
+    """Return the units of ``runs`` that are not in ``others``. Both must be orderly."""
     left: list[Run] = []
     place = 0
     for run in runs:
@@ -298,12 +298,12 @@ def without(runs: Runs, others: Runs) -> Runs:
 
 
 def contain(runs: Runs, others: Runs) -> bool:
-    """Tell whether all of those units are among these."""
+    """Tell whether ``runs`` contain every unit of ``others``."""
     return not without(others, runs)
 
 
 def meet(runs: Runs, others: Runs) -> bool:
-    """Tell whether any unit is among both."""
+    """Tell whether two sets of runs overlap."""
     return unit_count(without(runs, others)) < unit_count(runs)
 
 
@@ -423,7 +423,7 @@ def _entry(value: bytes | None, table: Table[V, Any, bytes]) -> V | None:
     try:
         return None if value is None else table.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        raise ReceiptError("a receipt holds another value than it should") from None
+        raise ReceiptError("a receipt has a value that cannot be decoded") from None
 
 
 def _check_place(proof: ProductProof, series: SeriesEntry) -> None:
@@ -442,5 +442,5 @@ def _container(proof: ProductProof, series: bytes, genesis: Genesis, epochs: Epo
     holding = _entry(proven.value, HOLDINGS)
     name = proven.key[len(HOLDINGS.key.word) :]
     if proven.key != HOLDINGS.key(name) or holding is None or not holds(holding.runs_of(series), proof.number):
-        raise ReceiptError("the pack does not lie in this holding")
+        raise ReceiptError("the pack is not in this holding")
     return name

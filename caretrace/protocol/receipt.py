@@ -71,7 +71,7 @@ _RAW_RECEIPT: Form[_RawReceipt] = Form(_RawReceipt, RECEIPT_BYTES_MAX)
 
 
 class Proven(msgspec.Struct, frozen=True):
-    """What a valid receipt proves. ``unknown`` names a newer call, and the newer events that ``outcome`` lacks."""
+    """What a valid receipt proves. ``unknown`` names a newer method, and the newer events that ``outcome`` lacks."""
 
     transaction: Transaction
     outcome: Outcome
@@ -91,7 +91,7 @@ def verify_receipt(data: bytes, genesis: Genesis, epochs: Epochs | None = None) 
         receipt = _RAW_RECEIPT.decode(data)
         outcome, unknown = receipt.outcome.known()
     except DecodeError as error:
-        raise ReceiptError(f"this is no receipt: {error}") from None
+        raise ReceiptError(f"this is not a receipt: {error}") from None
     try:
         if receipt.version != RECEIPT_VERSION:
             raise ReceiptError(f"receipt version {receipt.version} is not known here")
@@ -108,10 +108,10 @@ def verify_receipt(data: bytes, genesis: Genesis, epochs: Epochs | None = None) 
 
 
 def check_version(header: Header) -> None:
-    """Check that this program knows the rules of a receipt's block.
+    """Check that this release knows the rules of a receipt's block.
 
     Raises:
-        ReceiptError: a newer program is needed to verify the receipt.
+        ReceiptError: a newer release is needed to verify the receipt.
     """
     if header.version > NEWEST:
         raise ReceiptError(f"its block follows protocol version {header.version}: verify it with a newer CareTrace")
@@ -124,7 +124,7 @@ def _check_transaction(receipt: Receipt, transaction: Transaction, genesis: Gene
         raise ReceiptError("it belongs to another network")
     transaction.verify_signatures()
     if root_from_path(transaction.leaf, receipt.tx_index, header.tx_count, receipt.tx_path) != header.tx_root:
-        raise ReceiptError("the transaction does not stand in the block")
+        raise ReceiptError("the transaction is not in the block")
 
 
 def _check_outcome(receipt: Receipt, transaction: Transaction) -> None:

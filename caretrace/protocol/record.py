@@ -1,4 +1,4 @@
-"""Calls and events about records: registration, corrections, copies, releases and erasure."""
+"""Transactions and events about records: registration, corrections, copies, releases and erasure."""
 
 from typing import Annotated, ClassVar
 
@@ -32,7 +32,7 @@ class RegisterRecord(Value, frozen=True):
 
 
 # --- Records with all their kinds -------------------------------------------------------------------------------------
-# From protocol version 1 on, a call states everything about a record that consents can be about.
+# From protocol version 1 on, a transaction states everything about a record that consents can be about.
 
 
 CATEGORIES_MAX = 16
@@ -77,12 +77,12 @@ class AmendRecordOfKinds(Value, frozen=True):
     pointer: Annotated[bytes, msgspec.Meta(min_length=1, max_length=POINTER_BYTES_MAX)]
 
 
-# --- Several records in one call --------------------------------------------------------------------------------------
-# From protocol version 2 on. The records are of one patient, and the call registers all of them or none.
+# --- Several records in one transaction -------------------------------------------------------------------------------
+# From protocol version 2 on. The records are of one patient, and the transaction registers all of them or none.
 
 
 REGISTERED_MAX = 50
-"""How many records one call may register: with more, its outcome could be larger than outcomes may be."""
+"""The maximum number of records in one transaction. With more, its outcome could exceed the size limit."""
 REPEATED_MAX = 40
 """The same for ``record.register/4``, whose events are longer."""
 
@@ -101,7 +101,7 @@ class RegisterRecords(Value, frozen=True):
     """Register records of a patient together.
 
     Their ids are made of the signer's key and ``salt``, 32 random bytes. So the custodian knows them before it has
-    sealed the records, and the contents can refer to each other.
+    encrypted the records, and the contents can refer to each other.
     """
 
     patient: Bytes32
@@ -179,7 +179,7 @@ class ReleaseLabels(Value, frozen=True):
 
 
 def forget_preimage(chain_id: bytes, record: bytes) -> bytes:
-    """Return what a patient signs so that a hospital no longer recognises an erased record. It is not a call."""
+    """Return what a patient signs so that a hospital no longer recognises an erased record. It is off-ledger."""
     return b"CARETRACE/forget/1" + chain_id + record
 
 
@@ -313,7 +313,7 @@ class LabelsReleased(EventBase, frozen=True, tag="labels.released"):
 
 
 # --- Corrections that patients ask for --------------------------------------------------------------------------------
-# A member that agrees has no call of its own: it registers a correction (``AmendRecord``).
+# A member that agrees has no transaction of its own: it registers a correction (``AmendRecord``).
 
 
 Reasons = Annotated[tuple[SealedWords, ...], msgspec.Meta(min_length=1, max_length=WORDS_READERS_MAX)]
@@ -326,7 +326,7 @@ Reasons = Annotated[tuple[SealedWords, ...], msgspec.Meta(min_length=1, max_leng
     since=1,
 )
 class RequestCorrection(Value, frozen=True):
-    """Ask the custodian to correct a record. ``words`` say what is wrong, sealed to each reader."""
+    """Ask the custodian to correct a record. ``words`` say what is wrong, encrypted to each reader."""
 
     record: Bytes32
     words: Reasons
@@ -341,7 +341,7 @@ class RequestCorrection(Value, frozen=True):
     since=1,
 )
 class RefuseCorrection(Value, frozen=True):
-    """Refuse to correct a record. ``words`` say why, sealed to each reader."""
+    """Refuse to correct a record. ``words`` say why, encrypted to each reader."""
 
     record: Bytes32
     words: Reasons
@@ -389,7 +389,7 @@ def release_preimage(chain_id: bytes, record: bytes) -> bytes:
     since=1,
 )
 class ReleaseRecord(Value, frozen=True):
-    """Let the patient read a record that waited. A clinician's key has signed CARETRACE/release-to-patient/1."""
+    """Let the patient read a delayed record. A clinician's key has signed CARETRACE/release-to-patient/1."""
 
     record: Bytes32
     signing_key: Bytes32
@@ -397,7 +397,7 @@ class ReleaseRecord(Value, frozen=True):
 
 
 class RecordReleased(EventBase, frozen=True, tag="record.released"):
-    """A clinician of the custodian let the patient read a record that waited for that."""
+    """A clinician of the custodian let the patient read a record whose release was delayed."""
 
     subjects = ("record", "patient", "practitioner")
     action = "release-record"

@@ -35,11 +35,11 @@ class Refusal:
     """All texts and properties of one refusal code.
 
     Attributes:
-        words: what happened.
+        words: the error message: what happened.
         hint: what to do.
         kind: decides the exit code of the command line.
-        facts: a template for the data of an outcome, by the name of a datum. The first one whose datum is present is
-            used. ``{around:HOLDING}`` shows the id of a thing, ``{term:duo}`` a DUO term with its label.
+        facts: templates for an outcome's details, by the name of a data field. The first whose field is present is
+            used. ``{around:HOLDING}`` shows a hash as an id, ``{term:duo}`` a DUO term with its label.
         earlier: takes the place of the facts in outcomes of protocol versions that gave none.
     """
 
@@ -50,7 +50,7 @@ class Refusal:
     earlier: str = ""
 
     def text(self, data: Mapping[str, int | str]) -> str:
-        """Return what happened, with the facts of one case in parentheses."""
+        """Return the error message, with the details from an outcome's ``data`` in parentheses."""
         for name, template in self.facts.items():
             if name in data:
                 return f"{self.words} ({_FACTS.vformat(template, (), data)})"
@@ -82,7 +82,7 @@ _BINDS_DELEGATE = Refusal(
 
 
 PRODUCTS: dict[str, Refusal] = {
-    "right.same": Refusal("the member's rights already are like this", "no action is needed"),
+    "right.same": Refusal("this would not change the member's supply chain rights", "no action is needed"),
     "right.prefix_held": Refusal(
         "this company prefix overlaps with one that is already assigned",
         "see who has it: caretrace product rights",
@@ -94,8 +94,8 @@ PRODUCTS: dict[str, Refusal] = {
         facts={"most": "{most}"},
     ),
     "product.check_digit": Refusal(
-        "the last digit of the GTIN does not match the others",
-        "read the number from the pack again",
+        "the GTIN's check digit is wrong",
+        "read the GTIN from the pack again",
     ),
     "product.not_maker": Refusal(
         "this member does not have the product's company prefix",
@@ -149,10 +149,10 @@ PRODUCTS: dict[str, Refusal] = {
         "unpack some of them: caretrace product unpack",
         facts={"most": "at most {most} levels"},
     ),
-    "product.nothing": Refusal("the call names no goods", "name at least one unit or container"),
+    "product.nothing": Refusal("the transaction names no goods", "name at least one unit or container"),
     "product.runs": Refusal(
         "these are not valid units of the series",
-        "name each unit once, in the order of their numbers",
+        "name each unit once, in ascending order of its index",
         facts={"count": "it has {count} units, counted from 0"},
     ),
     "product.acceptance_limit": Refusal(
@@ -203,7 +203,9 @@ PRODUCTS: dict[str, Refusal] = {
         {"days": "it was possible for {days} days"},
     ),
     "product.too_many_units": Refusal(
-        "the call names too many dispensed units", "split them into several calls", facts={"most": "at most {most}"}
+        "the transaction names too many dispensed units",
+        "split them into several transactions",
+        facts={"most": "at most {most}"},
     ),
     "product.not_all": Refusal(
         "a commission can only be undone as a whole, before any of its units is shipped or used",
@@ -227,7 +229,7 @@ PRODUCTS: dict[str, Refusal] = {
         "the shipment has too many containers", "send it as several shipments", facts={"most": "at most {most}"}
     ),
     "product.given_time": Refusal(
-        "the time at which the pack was given out is in the future, or too long ago",
+        "the dispensing time is in the future, or too long ago",
         "check this node's clock. If it is too late, take the pack out of stock: caretrace product decommission",
         facts={"days": "it can be reported for {days} days"},
     ),
@@ -236,8 +238,8 @@ PRODUCTS: dict[str, Refusal] = {
     ),
     "product.same_lot": Refusal("the two lots are the same", "name another lot"),
     "product.too_many_lots": Refusal(
-        "too many lots would be made from one lot, or by one manufacturer, or one lot from too many",
-        "watch the sources for recalls, and recall this lot yourself: caretrace product lot",
+        "too many derived lots for one source lot or manufacturer, or too many source lots for one lot",
+        "watch the source lots for recalls, and recall this lot yourself: caretrace product lot",
         facts={"most": "at most {most}"},
     ),
     "product.not_double": Refusal(
@@ -268,7 +270,7 @@ PRODUCTS_AT_THE_NODE: dict[str, Refusal] = {
         "have the members vote for the next version: caretrace members propose upgrade",
     ),
     "product.ended_here": Refusal(
-        "this member itself took the pack out of use",
+        "this member itself decommissioned the pack",
         "if that was a mistake and the pack never left, undo it: caretrace product undo",
         "refused",
     ),
@@ -300,7 +302,7 @@ PRODUCTS_AT_THE_NODE: dict[str, Refusal] = {
     ),
     "product.too_large": Refusal("the shipment is too large", "split it into several shipments"),
     "product.cannot_say": Refusal("this node may have missed a recall", "try again later, or ask another node"),
-    "product.not_usable": Refusal("this pack may not be given out", "scan it again to see why"),
+    "product.not_usable": Refusal("this pack may not be dispensed", "scan it again to see why"),
     "product.lists_missing": Refusal(
         "this node does not have all serial numbers yet",
         "try again in a few seconds",
@@ -324,7 +326,7 @@ SCANS: dict[str, Refusal] = {
         "usage",
     ),
     "scan.keyboard": Refusal(
-        "the scanner types for another keyboard than this computer has",
+        "the scanner uses a different keyboard layout from this computer",
         "set the scanner's keyboard language (country) to that of the computer",
         "usage",
     ),
@@ -339,7 +341,7 @@ SCANS: dict[str, Refusal] = {
         "usage",
     ),
     "scan.gtin_only": Refusal(
-        "this barcode has only the product's number, not the pack's serial number",
+        "this barcode has only the product's GTIN, not the pack's serial number",
         "scan the square code (DataMatrix) on the pack",
         "usage",
     ),
@@ -369,7 +371,7 @@ NOTHING_TO_DO = "no action is needed"
 
 _MEMBER_REMOVED = Refusal(
     "this member was removed from the network",
-    "use the node of another member; patients of the removed member can still sign their own calls",
+    "use the node of another member; patients of the removed member can still sign their own transactions",
     "refused",
 )
 
@@ -378,7 +380,7 @@ BEFORE_THE_LEDGER: dict[str, Refusal] = {
         "the data is not in the form that this network requires",
         "encode it as docs/spec/encoding.md describes",
     ),
-    "bytes.too_large": Refusal("the data is larger than the limit", "send less, or split it into several calls"),
+    "bytes.too_large": Refusal("the data is larger than the limit", "send less, or split it into several transactions"),
     "id.malformed": Refusal(
         "this is not an identifier of the expected kind",
         "copy the whole identifier; its first letter names its kind, such as r- for a record",
@@ -386,7 +388,7 @@ BEFORE_THE_LEDGER: dict[str, Refusal] = {
     ),
     "tx.version": Refusal(
         "this network requires another version of transactions",
-        "install a program that supports the version of the network",
+        "install a release that supports the network's protocol version",
     ),
     "tx.method_unknown": Refusal(
         "the network does not know this method",
@@ -419,7 +421,7 @@ BEFORE_THE_LEDGER: dict[str, Refusal] = {
     "member.removed": _MEMBER_REMOVED,
     "signature.invalid": Refusal(
         "a signature does not match its key",
-        "sign with the key that the call names",
+        "sign with the key that the transaction names",
         "unverified",
     ),
     "block.count_full": Refusal("the block has the maximum number of transactions", "wait for the next block"),
@@ -443,8 +445,8 @@ BEFORE_THE_LEDGER: dict[str, Refusal] = {
 
 ON_THE_LEDGER: dict[str, Refusal] = {
     "signers.count": Refusal(
-        "the call has the wrong number of signatures",
-        "see in docs/spec/contracts.md who signs this call",
+        "the transaction has the wrong number of signatures",
+        "see in docs/spec/contracts.md who signs this method",
         facts={
             "takes": "it requires {takes}, not {given}",
             "most": "it requires 1 or {most}, not {given}",
@@ -452,7 +454,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     ),
     "signers.not_service_key": Refusal(
         "the paying member's current service key did not sign",
-        "send the call through that member's own node",
+        "send the transaction through that member's own node",
         "refused",
         {"position": "it must be signer {position}"},
     ),
@@ -466,7 +468,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "create a new key: caretrace key new",
     ),
     "identity.sealing_key_unsound": Refusal(
-        "the sealing key is not a secure X25519 key",
+        "the encryption key is not a secure X25519 key",
         "create a new key: caretrace key new",
     ),
     "identity.key_in_use": Refusal(
@@ -484,17 +486,17 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "not_found",
     ),
     "identity.unclaimed": Refusal(
-        "a hospital has registered this patient without a key, and the patient has not claimed the file",
-        "the patient claims it at that hospital's desk: caretrace patient claim",
+        "a hospital has registered this patient without a key, and the patient has not claimed the chart",
+        "the patient claims it at that hospital's registration desk: caretrace patient claim",
         "refused",
     ),
     "identity.other_hospital": Refusal(
         "another hospital has registered this patient without a key",
-        "go to the desk of the patient's hospital: caretrace patient show names it",
+        "go to the registration desk of the patient's hospital: caretrace patient show names it",
         "refused",
     ),
     "identity.second_member_needed": Refusal(
-        "more than one hospital has this patient's file or records, so two hospitals must sign",
+        "more than one hospital has this patient's chart or records, so two hospitals must sign",
         "let a second hospital check who the person is: add --second MEMBER --for-second FILE",
         "refused",
     ),
@@ -549,17 +551,17 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "start again at the new hospital; a study needs a new version and a new approval",
         "refused",
     ),
-    "identity.not_moved": Refusal("this is no practitioner who has changed hospital", NOTHING_TO_DO),
+    "identity.not_moved": Refusal("this person is not a practitioner who has changed hospital", NOTHING_TO_DO),
     "identity.same_member": Refusal(
         "this hospital is already the patient's", "to choose another one, use its node: --node NAME"
     ),
     "login.missing": Refusal(
-        "the hospital keeps this practitioner's key, so the call must state how they logged in",
-        "send it through the hospital's gateway; what that does not offer requires a key of one's own",
+        "the hospital keeps this practitioner's key, so the transaction must state how they logged in",
+        "send it through the hospital's gateway; for anything else, the practitioner needs their own key",
         "refused",
     ),
     "login.not_kept": Refusal(
-        "this practitioner signs with a key of their own, so the call must not state a login",
+        "this practitioner signs with a key of their own, so the transaction must not state a login",
         "leave the login out",
     ),
     "identity.period_reversed": Refusal("the enrolment ends before it starts", "choose an end after the start"),
@@ -711,9 +713,9 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     "succession.done": Refusal(
         "{successor} has already taken over from this member", NOTHING_TO_DO, facts={"successor": "{successor}"}
     ),
-    "member.keys_none": Refusal("the call names no key to replace", "name at least one key"),
+    "member.keys_none": Refusal("the transaction names no key to replace", "name at least one key"),
     "member.no_seat": Refusal(
-        "the members have offered this member no seat, the offer has expired, or all seats are taken",
+        "this member was not offered the validator role, the offer has expired, or the validator set is full",
         "propose it: caretrace members propose role NAME validator",
         "refused",
     ),
@@ -729,7 +731,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     ),
     "member.keys_too_soon": Refusal(
         "this member replaced its keys less than 24 hours ago",
-        "try again when the 24 hours are over; until then, a restored node can run without a vote",
+        "try again when the 24 hours are over; until then, a restored node can run as a non-voting node",
         "refused",
     ),
     "network.not_validator": Refusal(
@@ -782,12 +784,12 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     ),
     "record.too_many": Refusal(
         "the patient has too many consents to decide about so many records at once",
-        "register fewer records in one call",
+        "register fewer records in one transaction",
         facts={"most": "at most {most}"},
     ),
     "record.salt_used": Refusal(
         "this member has already registered records with this salt",
-        "choose 32 new random bytes, and sign the call again",
+        "choose 32 new random bytes, and sign the transaction again",
     ),
     "record.too_many_versions": Refusal(
         "this record has the maximum number of versions",
@@ -795,7 +797,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         facts={"most": "{most}"},
     ),
     "record.not_erased": Refusal(
-        "the record that a new one repeats was not erased",
+        "the record that the new one replaces was not erased",
         "correct that record instead: caretrace record amend",
     ),
     "record.erased": Refusal(
@@ -840,7 +842,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "name them in the consent, or grant it separately: caretrace consent grant",
     ),
     "request.made_before": Refusal(
-        "this practitioner has already asked the patient, and waits for a yes",
+        "this practitioner has already asked the patient, and no consent was granted yet",
         "wait until the request ends, and for a day at least: caretrace consent requests",
         "refused",
     ),
@@ -850,9 +852,11 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "refused",
         {"most": "at most {most}"},
     ),
-    "log.not_next": Refusal("this is not the next number of the member's seals", NOTHING_TO_DO),
-    "log.too_soon": Refusal("the member has sealed its log less than 50 minutes ago", NOTHING_TO_DO),
-    "access.listed_before": Refusal("the ledger already has a note of today for this reader", NOTHING_TO_DO),
+    "log.not_next": Refusal("the member's access log checkpoint is out of sequence", NOTHING_TO_DO),
+    "log.too_soon": Refusal("the member's last access log checkpoint is less than 50 minutes old", NOTHING_TO_DO),
+    "access.listed_before": Refusal(
+        "the ledger already shows that this reader listed the patient's records today", NOTHING_TO_DO
+    ),
     "release.not_permitted": Refusal(
         "only a clinician of the hospital that keeps the record can release it",
         "sign with the key of a physician, nurse, midwife or paramedic of that hospital: caretrace record release",
@@ -983,12 +987,12 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "refused",
     ),
     "access.not_alike": Refusal(
-        "one call is about records of one patient at one custodian, read by one person for one purpose",
-        "send a call for each",
+        "all accesses in one transaction must have the same patient, custodian, reader and purpose",
+        "send a separate transaction for each combination",
     ),
     "access.too_many": Refusal(
         "the patient has too many consents to decide about so many records at once",
-        "ask for fewer records in one call",
+        "ask for fewer records in one transaction",
         facts={"most": "at most {most}"},
     ),
     "access.permit_ended": Refusal("the permit has expired", "request access again: caretrace record get", "refused"),
@@ -1011,12 +1015,12 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         f"choose one of {', '.join(EMERGENCY_REASONS)}",
     ),
     "emergency.role": Refusal(
-        "practitioners of this role cannot open emergencies",
+        "practitioners of this role cannot open emergencies (break-glass access)",
         "ask a physician, nurse, midwife or paramedic",
         "refused",
     ),
     "emergency.words_missing": Refusal(
-        "an emergency needs a reason in words",
+        "emergency access requires a written justification",
         "say what happened: caretrace access emergency --words TEXT",
         "refused",
     ),
@@ -1026,7 +1030,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "refused",
     ),
     "treatment.no_ground": Refusal(
-        "on this network, a treatment permits no reads",
+        "on this network, a treatment relationship does not permit reads without a consent",
         "the members can vote for it, from protocol version 3 on: caretrace members propose treatment-ground",
         "refused",
     ),
@@ -1075,7 +1079,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "refused",
     ),
     "emergency.second_not_needed": Refusal(
-        "this practitioner needs no second hospital",
+        "this practitioner needs no second hospital to agree to an emergency",
         "tell your colleague to open the emergency now",
     ),
     "emergency.too_many": Refusal(
@@ -1155,21 +1159,21 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     ),
     "research.no_rule": Refusal("this patient has no research rule", NOTHING_TO_DO),
     "research.sealed": Refusal(
-        "this patient has sealed withdrawals, so the rule must be sealed too",
-        "set the rule with a program that supports protocol version 3",
+        "this patient has encrypted withdrawals from studies, so the research rule must be encrypted too",
+        "set the rule with a release that supports protocol version 3",
     ),
     "research.too_many_withdrawals": Refusal(
-        "this patient has the maximum number of sealed withdrawals",
+        "this patient has the maximum number of encrypted withdrawals from studies",
         "repeat the command; it then names the study on the ledger",
         facts={"most": "{most}"},
     ),
     "study.count_impossible": Refusal(
-        "this count is not newer than the last one, or is above the member's number of sealed rules",
+        "this participant count is not newer than the last one, or exceeds the member's encrypted research rules",
         "no action is needed; the node counts again",
     ),
-    "office.same": Refusal("this would not change who holds the office", NOTHING_TO_DO),
+    "office.same": Refusal("this would not change who is appointed to the role", NOTHING_TO_DO),
     "office.too_many": Refusal(
-        "the maximum number of practitioners already hold this office",
+        "the maximum number of practitioners are already appointed to this role",
         "end another appointment first: caretrace members propose appoint --end",
         facts={"most": "{most}"},
     ),
@@ -1215,14 +1219,14 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "refused",
     ),
     "study.portion_not_due": Refusal(
-        "another part of the enrolment is next",
+        "this batch of the study's enrolment is out of sequence",
         "no action is needed; another node was faster",
-        facts={"due": "part {due}"},
+        facts={"due": "batch {due} is next"},
     ),
     "study.block_full": Refusal(
-        "the block has the maximum number of enrolments",
+        "the block has the maximum number of study enrolments",
         "wait for the next block",
-        facts={"most": "{most} parts"},
+        facts={"most": "{most} batches"},
     ),
     "study.already_withdrawn": Refusal("the patient has already withdrawn from this study", NOTHING_TO_DO),
     "study.too_few": Refusal(
@@ -1313,13 +1317,13 @@ AT_THE_NODE: dict[str, Refusal] = {
         "not_committed",
     ),
     "claim.not_checked": Refusal(
-        "this file is unclaimed, and nobody at this hospital has checked the person's identity in the last hour",
-        "check it at the desk: caretrace patient claim, or the desk's page",
+        "this chart is unclaimed, and nobody at this hospital has checked the person's identity in the last hour",
+        "check it at the registration desk: caretrace patient claim, or the desk's page",
         "refused",
     ),
     "registration.off": Refusal(
         "this hospital registers no patients without a key",
-        "if the hospital has a legal ground, set register_without_key = true in config.toml, and restart the node",
+        "if the hospital has a legal basis, set register_without_key = true in config.toml, and restart the node",
         "refused",
     ),
     "registration.version": Refusal(
@@ -1328,12 +1332,12 @@ AT_THE_NODE: dict[str, Refusal] = {
         "refused",
     ),
     "registration.objected": Refusal(
-        "the patient has objected to this file, or has closed it",
-        "only the patient can change that: at the desk, or by ending their exclusion",
+        "the patient has objected to this chart, or has closed it",
+        "only the patient can change that: at the registration desk, or by ending their exclusion",
         "refused",
     ),
     "registration.incomplete": Refusal(
-        "a patient without a key needs a number, a name and a birth date",
+        "a patient without a key needs an MRN, a name and a birth date",
         "store them first: caretrace patient name",
     ),
     "patient.protected": Refusal(
@@ -1342,21 +1346,21 @@ AT_THE_NODE: dict[str, Refusal] = {
         "refused",
     ),
     "patient.forgotten": Refusal(
-        "the hospital has forgotten this patient, and takes nothing about them from its EHR",
+        "the hospital has forgotten this patient (right to erasure), and ingests nothing about them from its EHR",
         "if they have returned, store their name again: caretrace patient name",
     ),
     "file.frozen": Refusal(
-        "the hospital has frozen this patient's file, so nobody can read its records",
+        "the hospital has frozen this patient's chart, so nobody can read its records",
         "ask the hospital that has the record",
         "refused",
     ),
     "record.misfiled": Refusal(
-        "this record belongs to another patient, and was withdrawn from this file",
+        "this record belongs to another patient, and was withdrawn from this chart",
         "if you have used it, ask its hospital",
         "refused",
     ),
     "record.in_doubt": Refusal(
-        "this record stays closed, because the patient may have excluded it in a file at another hospital",
+        "this record is withheld, because the patient may have excluded it in a chart at another hospital",
         "ask the patient, or the hospital that has the record",
         "refused",
     ),
@@ -1385,22 +1389,22 @@ AT_THE_NODE: dict[str, Refusal] = {
         "refused",
     ),
     "labels.not_permitted": Refusal(
-        "this hospital is not permitted to know the patient's labels",
+        "this hospital is not permitted to know the patient's sensitivity labels",
         "use the node of the patient's own hospital, or that of a delegate who can grant consents",
         "refused",
     ),
     "research.unreachable": Refusal(
-        "a hospital that matches its patients' sealed research rules does not answer",
+        "a hospital that matches its patients' encrypted research rules does not answer",
         "try again later; nothing was changed",
         "unreachable",
     ),
     "study.view_only": Refusal(
-        "a study gets a record only without names, and this program or its node cannot fetch it that way",
+        "a study gets only de-identified records, and this client or its node cannot fetch those",
         "use caretrace record get --study of release 0.6.0 or newer, at a node of such a release",
         "refused",
     ),
     "study.no_view": Refusal(
-        "this record cannot be given without names",
+        "this record cannot be de-identified",
         "leave it out: studies get coded results, diagnoses, medicines and the like, but no letters or pictures",
         "refused",
     ),
@@ -1419,16 +1423,16 @@ AT_THE_NODE: dict[str, Refusal] = {
         "ask its operator: the node's log names the mistake",
     ),
     "labels.unreachable": Refusal(
-        "no hospital that knows the patient's labels answers",
+        "no hospital that knows the patient's sensitivity labels responds",
         "try again later; nothing was changed",
         "unreachable",
     ),
     "labels.old_release": Refusal(
-        "the patient's hospital runs a release that answers no sealed questions about labels",
+        "the patient's hospital runs a release that does not support encrypted requests for sensitivity labels",
         "ask for each tag: GET /v1/labels",
     ),
     "labels.lost": Refusal(
-        "no hospital has the key of the patient's labels any more",
+        "no hospital has the key of the patient's sensitivity labels any more",
         "end the consents and exclusions that name labels, and create them again at the patient's own hospital",
     ),
     "node.catching_up": Refusal(
@@ -1437,8 +1441,8 @@ AT_THE_NODE: dict[str, Refusal] = {
         "unreachable",
     ),
     "program.too_old": Refusal(
-        "the program cannot verify receipts of the network's protocol version",
-        "upgrade it; a program of your own must send the header CareTrace-Protocol (docs/http.md)",
+        "the client cannot verify receipts of the network's protocol version",
+        "upgrade it; a client of your own must send the header CareTrace-Protocol (docs/http.md)",
     ),
     "node.keys_replaced": Refusal(
         "the node's keys were replaced, and it still uses the old ones",
@@ -1451,10 +1455,10 @@ AT_THE_NODE: dict[str, Refusal] = {
         "unreachable",
     ),
     "message.invalid": Refusal(
-        "the hospital cannot verify or open this message", "check the device's clock, and send it again"
+        "the hospital cannot verify or decrypt this message", "check the device's clock, and send it again"
     ),
     "message.not_yours": Refusal(
-        "only the patient, and people who read for them, can send a request about this file or record",
+        "only the patient, and people who read for them, can send a request about this chart or record",
         "check the patient and the record",
         "refused",
     ),
@@ -1474,11 +1478,11 @@ LEAVE_OUT_OF_STUDY = "leave this record out of the study, and do not contact the
 
 REFUSALS: dict[str, Refusal] = BEFORE_THE_LEDGER | ON_THE_LEDGER | AT_THE_NODE
 
-_UNKNOWN = Refusal("this program does not know the reason", "install the newest program")
+_UNKNOWN = Refusal("this release does not know the reason", "install the newest release")
 
 
 def explain(outcome: Outcome) -> tuple[str, str]:
-    """Return the argument at fault, empty if there is none, and what happened, of a refused outcome of any version."""
+    """Return (argument at fault, error message) for a refused outcome of any version. The argument may be empty."""
     refusal = refusal_of(outcome.code)
     for event in outcome.events:
         if isinstance(event, RefusedFor):
@@ -1491,11 +1495,11 @@ def explain(outcome: Outcome) -> tuple[str, str]:
 
 
 def hint_of_call(code: str, method: str) -> str:
-    """Return what to do after a call was refused. A researcher is never told to turn to the patient."""
+    """Return what to do after a transaction was refused. A researcher is never told to turn to the patient."""
     is_for_study = code == "consent.denied" and method.startswith("access.request_for_study")
     return LEAVE_OUT_OF_STUDY if is_for_study else refusal_of(code).hint
 
 
 def refusal_of(code: str) -> Refusal:
-    """Return the entry of a code; of one that a newer program made, an entry that says so."""
+    """Return the table entry of a refusal code, or a generic entry if only a newer release knows the code."""
     return REFUSALS.get(code, _UNKNOWN)

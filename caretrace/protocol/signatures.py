@@ -40,7 +40,7 @@ def verify_signature(public_key: bytes, message: bytes, signature: bytes) -> Non
 
 @lru_cache(maxsize=256)
 def _key_pair(seed: bytes) -> tuple[bytes, bytes]:
-    """Deriving the pair takes as long as signing."""
+    """Return the key pair of a seed. It is cached, because deriving it takes as long as signing."""
     return bindings.crypto_sign_seed_keypair(seed)
 
 
@@ -66,7 +66,7 @@ def is_sound_signing_key(public_key: bytes) -> bool:
 def is_sound_sealing_key(public_key: bytes) -> bool:
     """Tell whether an X25519 key may be registered: canonical and not of small order (RFC 7748, section 6.1).
 
-    With a point of small order the shared secret is known to everyone, so anyone could open what is sealed.
+    With a point of small order the shared secret is known to everyone, so anyone could decrypt.
     """
     if len(public_key) != 32 or int.from_bytes(public_key, "little") >= 2**255 - 19:
         return False

@@ -1,8 +1,8 @@
-"""Calls and events about research, and the meaning of their terms: which studies a patient's research rule permits.
+"""Transactions and events about research, and what their terms mean: which studies a patient's research rule permits.
 
-The meaning is here, not in ``node.ledger.contracts.study``, because the ledger cannot read a sealed rule. The patient's
-wallet and hospital compare it with studies themselves, and must get the same result as the ledger does for a public
-rule. A wallet may not import ``node.ledger.contracts``.
+The meaning is here, not in ``node.ledger.contracts.study``, because the ledger cannot read an encrypted rule. The
+patient's wallet and hospital compare it with studies themselves, and must get the same result as the ledger does for a
+public rule. A wallet may not import ``node.ledger.contracts``.
 """
 
 from collections.abc import Sequence
@@ -87,7 +87,7 @@ def show_term(code: str) -> str:
     return f"{code} {TERMS[code][0]}" if code in TERMS else code
 
 
-# --- Calls ------------------------------------------------------------------------------------------------------------
+# --- Transactions -----------------------------------------------------------------------------------------------------
 
 
 # The number of studies that fit into an outcome with everything else.
@@ -97,7 +97,7 @@ TERMS_MAX = 16
 NAMED_MAX = 16
 RESULTS_BYTES_MAX = 1024
 SEALED_SINCE = 3
-"""The protocol version from which on rules, withdrawals and participants are sealed."""
+"""The protocol version from which on rules, withdrawals and participants are encrypted."""
 CHOICE_BYTES_MAX = 4096 + 40
 CHOICE_READERS_MAX = 18
 WITHDRAWALS_MAX = 32
@@ -167,7 +167,7 @@ class WithdrawFromStudy(Value, frozen=True):
 
 @method("study.pull", signers="the study's researcher", action="pull-cohort")
 class PullCohort(Value, frozen=True):
-    """Ask for one ``page`` of a study's participants. From version 4 on, this call also carries exports."""
+    """Ask for one ``page`` of a study's participants. From version 4 on, this transaction also carries exports."""
 
     study: Bytes32
     page: Uint
@@ -175,7 +175,7 @@ class PullCohort(Value, frozen=True):
 
 @method("study.return_results", signers="the study's researcher", action="return-results")
 class ReturnResults(Value, frozen=True):
-    """Return a finding to a participant: its SHA-256, and where it is, sealed to the patient."""
+    """Return a finding to a participant: its SHA-256, and where it is, encrypted to the patient."""
 
     study: Bytes32
     patient: Bytes32
@@ -192,7 +192,7 @@ class RequestForStudy(Value, frozen=True):
 
 
 class ResearchRule(Value, frozen=True, kw_only=True):
-    """Which studies a patient lets use the records of, without asking again; an empty list does not restrict.
+    """Which studies may use a patient's records without asking again; an empty list does not restrict.
 
     ``permission`` is the widest that is permitted, with ``diseases`` if it is DUO's disease specific research;
     ``modifiers`` are demanded. ``members`` lead (DUO IS), ``researchers`` sign (US), ``studies`` are (PS) those that
@@ -224,7 +224,7 @@ class Lock(Value, frozen=True):
 
 
 class SealedChoice(Value, frozen=True):
-    """A research rule or a withdrawal that only the patient and their hospital can open.
+    """A research rule or a withdrawal that only the patient and their hospital can decrypt.
 
     ``secrets`` has its secret once for each reader. ``locks`` has a lock for each study that was open.
     """
@@ -241,20 +241,20 @@ class SealedChoice(Value, frozen=True):
 
 @method("consent.set_research_rule/2", signers="the patient", action="set-research-rule", urgent=True, since=3)
 class SetSealedRule(Value, frozen=True):
-    """Replace the patient's research rule by a sealed one."""
+    """Replace the patient's research rule by an encrypted one."""
 
     choice: SealedChoice
 
 
 @method("study.withdraw/2", signers="the patient", action="withdraw-from-study", urgent=True, since=3)
 class WithdrawSealed(Value, frozen=True):
-    """Take the patient out of a study that only the seal names."""
+    """Take the patient out of a study that only the ciphertext names."""
 
     choice: SealedChoice
 
 
 class Ticket(Value, frozen=True):
-    """Proves that a patient with a sealed rule takes part in a study.
+    """Proves that a patient with an encrypted rule takes part in a study.
 
     ``keys`` open the patient's locks for this study, in order. The patient's hospital made ``signature``.
     """
@@ -272,7 +272,7 @@ class RequestWithTicket(RequestForStudy, frozen=True):
 
 @method("study.count", signers="a member's service key", action="count-participants", by_member=True, since=3)
 class CountParticipants(Value, frozen=True):
-    """State how many of the member's patients had joined a study by sealed rules at ``height``."""
+    """State how many of the member's patients had joined a study by encrypted rules at ``height``."""
 
     study: Bytes32
     version: Uint
@@ -282,7 +282,7 @@ class CountParticipants(Value, frozen=True):
 
 @method("study.return_results/2", signers="the study's researcher", action="return-results", since=3)
 class ReturnSealedResults(Value, frozen=True):
-    """Return a finding to participants whom the call does not name. Unused pointers are sealed to nobody."""
+    """Return a finding to participants who are not named. Unused pointers are encrypted to nobody."""
 
     study: Bytes32
     digest: Bytes32
@@ -339,7 +339,8 @@ def approval_digest(protocol: bytes, plan: Plan) -> bytes:
 def add_names_clause(root: Provision, studies: tuple[bytes, ...]) -> Provision:
     """Return a grant's provision that also agrees to records with the patient's name for some studies.
 
-    A new call or field would end the trail for programs of 0.5.0. So the clause is a last provision that never applies.
+    A new method or field would end the trail for programs of 0.5.0. So the clause is a last provision that never
+    applies.
     """
     return replace(root, provisions=(*root.provisions, _names_clause(studies))) if studies else root
 
@@ -469,7 +470,7 @@ class CohortPulled(EventBase, frozen=True, tag="study.pulled", kw_only=True):
 
     @property
     def is_export(self) -> bool:
-        """Tell whether this is the line of an export. It has one patient, and no pages."""
+        """Tell whether this is the entry of an export. It has one patient, and no pages."""
         return self.pages == 0
 
 
@@ -478,7 +479,7 @@ EXPORT_ACTION = "export-for-study"
 
 
 def name_export(line: dict[str, Any], patient: str | None = None) -> dict[str, Any]:
-    """Return a line of a patient's trail; that of an export with an action of its own.
+    """Return an entry of a patient's trail; that of an export with an action of its own.
 
     In the trail itself it is a ``pull-cohort`` with a ``detail``, because programs of 0.5.0 compare all other fields.
     """
@@ -526,7 +527,7 @@ class ResearchRuleEnded(EventBase, frozen=True, tag="research.rule_ended"):
 
 
 class ResearchRuleSealed(EventBase, frozen=True, tag="research.rule_sealed"):
-    """A patient set a sealed research rule, and left the studies of their public rule."""
+    """A patient set an encrypted research rule, and left the studies of their public rule."""
 
     subjects = ("patient", "left")
     action = "set-research-rule"
@@ -537,7 +538,7 @@ class ResearchRuleSealed(EventBase, frozen=True, tag="research.rule_sealed"):
 
 
 class WithdrawalSealed(EventBase, frozen=True, tag="research.withdrawal_sealed"):
-    """A patient withdrew from a study that only the seal names, and left the studies of their public rule."""
+    """A patient withdrew from a study that only the ciphertext names, and left the studies of their public rule."""
 
     subjects = ("patient", "left")
     action = "withdraw-from-study"
@@ -548,7 +549,7 @@ class WithdrawalSealed(EventBase, frozen=True, tag="research.withdrawal_sealed")
 
 
 class StudyCounted(EventBase, frozen=True, tag="study.counted"):
-    """A member counted its patients who have joined a study by sealed rules."""
+    """A member counted its patients who have joined a study by encrypted rules."""
 
     subjects = ("study",)
     action = "count-participants"
@@ -573,7 +574,7 @@ class ResultsSealed(EventBase, frozen=True, tag="study.results_sealed"):
 
 
 class AppointmentChanged(EventBase, frozen=True, tag="practitioner.appointed"):
-    """The members appointed a practitioner to an office or, with None, ended the appointment."""
+    """The members appointed a practitioner to a role (``office``) or, with None, ended the appointment."""
 
     subjects = ("practitioner",)
 

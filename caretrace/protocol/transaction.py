@@ -1,7 +1,7 @@
-"""A signed call: its encoding, its identifiers, and the checks that need no state (docs/spec/transaction.md).
+"""A transaction: its encoding, its identifiers, and the checks that need no state (docs/spec/transaction.md).
 
-The arguments of each call are a closed struct in the file of its subject. They never change after their release: a
-new form of a call has a new name (``consent.grant/2``). The rules are in ``node/ledger/contracts``.
+The arguments of each method are a closed struct in the file of its subject. They never change after their release: a
+new form of a method has a new name (``consent.grant/2``). The rules are in ``node/ledger/contracts``.
 
 The last section has the keys under which the state remembers recent transactions.
 """
@@ -49,7 +49,7 @@ LIFETIME_S_MAX = 24 * 3600
 _Signers = msgspec.Meta(min_length=1, max_length=SIGNERS_MAX)
 
 METHODS: dict[str, Method] = {each.name: each for each in sorted(DECLARED.values(), key=lambda each: each.name)}
-"""Every call, by its name."""
+"""Every method, by its name."""
 UNKNOWN_METHOD = Method(
     name="",
     arguments=Value,
@@ -62,7 +62,7 @@ UNKNOWN_METHOD = Method(
     paid_by_other=False,
     since=0,
 )
-"""Stands for a call that this program does not know. Its arguments stay bytes."""
+"""Stands for a method that this release does not know. Its arguments stay bytes."""
 
 
 class Body(Value, frozen=True, kw_only=True):
@@ -150,7 +150,7 @@ def derived_id(tx_id: bytes, index: int = 0) -> bytes:
 def decode_transaction(envelope: bytes, leaf: bytes = b"", *, unknown: Method | None = None) -> Transaction:
     """Decode untrusted bytes as a transaction of this version. Pass their ``envelope_leaf`` if you have computed it.
 
-    Verifiers pass ``UNKNOWN_METHOD`` as ``unknown``, to accept the calls of later protocol versions.
+    Verifiers pass ``UNKNOWN_METHOD`` as ``unknown``, to accept the methods of later protocol versions.
 
     Raises:
         DecodeError: not canonical, an unknown version or method, invalid arguments, or signers that are not distinct or
@@ -214,21 +214,21 @@ def encode_envelope(body: bytes, signatures: Sequence[bytes]) -> bytes:
     return encode(Envelope(body, tuple(signatures)))
 
 
-# --- The records that a call registers --------------------------------------------------------------------------------
+# --- The records that a transaction registers -------------------------------------------------------------------------
 
 
 def joint_ids(signer: bytes, salt: bytes, count: int) -> tuple[bytes, ...]:
-    """Return the ids of records that one call registers together, signed by a service key.
+    """Return the ids of records that one transaction registers together, signed by a service key.
 
-    Attack: a member copies the ids from another member's pending call, and registers records under them first. So the
-    ids depend on the signing key.
+    Attack: a member copies the ids from another member's pending transaction, and registers records under them first.
+    So the ids depend on the signing key.
     """
     root = tagged_digest(b"CARETRACE/records/1", signer, salt)
     return tuple(derived_id(root, index) for index in range(count))
 
 
 def registered_records(transaction: Transaction) -> dict[bytes, bytes]:
-    """Return the commitments of the records that a call registers, by id. Corrections count as records."""
+    """Return the commitments of the records that a transaction registers, by id. Corrections count as records."""
     arguments = transaction.arguments
     if isinstance(arguments, RegisterRecords):
         ids = joint_ids(transaction.body.signers[0], arguments.salt, len(arguments.records))
@@ -239,7 +239,7 @@ def registered_records(transaction: Transaction) -> dict[bytes, bytes]:
 
 
 # --- Lifetimes --------------------------------------------------------------------------------------------------------
-# Some calls live for 23 hours, and are signed again when they expire (docs/spec/transaction.md, Lifetimes).
+# Some transactions live for 23 hours, and are signed again when they expire (docs/spec/transaction.md, Lifetimes).
 #
 # This is no rule of the ledger, which accepts any lifetime up to 24 hours. All who sign follow it; the web pages have
 # the same list in ``node/web/js/outbox.js``.
@@ -250,10 +250,10 @@ LASTING_S = 23 * 3600
 
 
 def is_lasting(call: Value) -> bool:
-    """Return whether a call is urgent, and does no harm if it is committed hours or days after it was signed."""
+    """Return whether a payload is urgent, and harmless if it is committed hours or days after signing."""
     match call:
         case ChangeCareTeam():
-            # Nobody can take back a signed call, so one that lets somebody read must not wait for hours.
+            # Nobody can take back a signed transaction, so one that lets somebody read must not wait for hours.
             return call.team is not None and not call.joining
         case SetResearchRule() | SetSealedRule():
             # A new rule may permit more than the previous one.

@@ -1,4 +1,4 @@
-"""Protocol versions: the number of the rules that a block follows, and which of them this program knows.
+"""Protocol versions: the number of the rules that a block follows, and which of them this release knows.
 
 The state has the version in force. Members vote for the next one with ``members.Upgrade``. ``Header.version`` stops at
 ``FORM``, except in the empty first block of a version (``node.ledger.contracts.protocol``).
@@ -12,7 +12,7 @@ FOUNDING = 3
 """The version with which new networks begin, unless their founders ask for another. Programs of 0.5.0 reject a genesis
 of a later version, but keep working after a vote for it."""
 NEWEST = 5
-"""The newest version that this program knows. Above ``RELEASED`` it is a draft: its rules may still change."""
+"""The newest version that this release knows. Above ``RELEASED`` it is a draft: its rules may still change."""
 FORM = 3
 """The newest version that changed receipts, proofs, or what a patient's trail has. Its programs verify later ones."""
 FIRST_PROGRAMS = ("0.1.0", "0.2.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
@@ -20,7 +20,7 @@ FIRST_PROGRAMS = ("0.1.0", "0.2.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
 PROTOCOL_HEADER = "CareTrace-Protocol"
 """The HTTP header in which a program names the newest version whose receipts it verifies."""
 OWN_VERSION = f"{NEWEST};draft" if NEWEST > RELEASED else str(NEWEST)
-"""This program's value of that header."""
+"""This release's value of that header."""
 
 _NAMED = re.compile(r"\A\s*([0-9]{1,4})\s*(;\s*draft)?\s*\Z", re.IGNORECASE)
 
