@@ -1,1 +1,6 @@
-"""The test network: its nodes and its relay, and the demo and the benchmark that run on it."""
+"""A test network on one machine, and the demo, the tour and the benchmarks that run on it.
+
+``commands`` is ``caretrace testnet``, and ``cluster`` manages the processes. ``relay``, ``tampering`` and ``byzantine``
+inject faults. ``people`` and ``openid_provider`` provide test users and their logins. ``bench`` and ``gateway_bench``
+are the benchmarks, with ``machine``, ``population`` and ``plain_server``.
+"""

@@ -1,6 +1,6 @@
 """``caretrace bench``: creates a test network in a new folder, puts load on it, measures every node, and removes it.
 
-``main_job`` reads and files records. This file has the command, and the load of bare transactions.
+``gateway_bench`` reads and ingests records. This file has the command, and the load of bare transactions.
 """
 
 import math
@@ -329,10 +329,10 @@ def bench(
     signers: int,
     folder: Path | None,
 ) -> Answer:
-    """Measure how a test network on this machine reads and files records.
+    """Measure how a test network on this machine reads and ingests records.
 
-    The cases go through the gateways, and count the processor time of all nodes and gateways: bulk and posts file
-    results; read, readers, chart and large read them; history files one for a patient with many records, and
+    The cases go through the gateways, and count the processor time of all nodes and gateways: bulk and posts ingest
+    results; read, readers, chart and large read them; history ingests one for a patient with many records, and
     searches for allergies. The case distant reads a chart with round trips of 80 ms, and plain reads from a server that
     has only SQLite, as a baseline.
 
@@ -431,7 +431,7 @@ def _measure(cluster: Cluster, machine: Machine, plan: Plan) -> dict[str, Any]:
 
 
 def _of_window(window: list[Usage], check_s: float) -> dict[str, Any]:
-    """Return the figures of the window. The rate is that of the slowest node; the cost is that of all together."""
+    """Return the metrics of the window. The rate is that of the slowest node; the cost is that of all together."""
     slowest = min(window, key=lambda usage: usage.committed / usage.seconds)
     cpu_s_per_tx = sum(usage.per_tx(usage.cpu_s) for usage in window)
     return {
@@ -533,7 +533,7 @@ def _transaction_lines(fields: dict[str, Any]) -> tuple[tuple[str, object], ...]
         ("a second", fields["committed_per_second"]),
         ("refused", fields["refused"]),
         ("sent again as overdue", fields["repeated"]),
-        ("latency ms", "too few calls were timed" if latency["p50"] is None else quantiles),
+        ("latency ms", "too few transactions were timed" if latency["p50"] is None else quantiles),
         ("cpu ms a transaction", f"{fields['cpu_ms_per_tx']:.3f}"),
         ("the same in signature checks", f"{fields['checks_per_tx']:.1f} of {fields['check_us']} us each"),
         ("bytes sent a transaction", fields["sent_bytes_per_tx"]),

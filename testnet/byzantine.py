@@ -28,7 +28,7 @@ from storage.blocks import height_key
 from storage.database import OUTCOMES
 from storage.ledger import Ledger
 
-# --- Changing the past ------------------------------------------------------------------------------------------------
+# --- Tampering with history -------------------------------------------------------------------------------------------
 
 
 class Tampering(NamedTuple):

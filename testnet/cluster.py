@@ -42,7 +42,7 @@ _KILLED_S = 60.0
 # A node that has ended is noticed at once. A living one may be slow on a busy machine, and have much to catch up.
 READY_TIMEOUT_S = 180.0
 _NO_ANSWER = "it does not answer"
-# Parts of the reasons that waiting does not end.
+# Substrings of the readiness failures that waiting cannot resolve.
 _LASTING = (
     "is not mounted",
     "takes no writes",
@@ -51,7 +51,7 @@ _LASTING = (
     "another machine uses",
     "removed from the network",
 )
-# These may hold for a moment: after a node has got new keys, and until it has reached enough current programs.
+# These may hold for a moment: after a node has got new keys, and until it has reached enough upgraded peers.
 _SOON_LASTING, _MOMENT_S = ("refuse its key", "which these members do not support"), 10.0
 
 testnet_folder = click.option(
@@ -200,7 +200,7 @@ def _heeded() -> dict[int, Any]:
 
 @contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Delay signals that would end this command until a step is complete, such as starting a process and noting it.
+    """Defer terminating signals until a step is complete, such as starting a process and saving its pid.
 
     Delayed signals take effect afterwards, such as the KeyboardInterrupt of a Ctrl-C.
     """
@@ -392,7 +392,7 @@ _JWT_BEARER = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 
 
 def prepare_gateways(cluster: Cluster) -> None:
-    """Write the gateway settings of these nodes, which say who may log in, and create a program's key."""
+    """Write the gateway settings of these nodes, which say who may log in, and create a service client's key."""
     # Imported late: only networks with gateways need it.
     from joserfc.jwk import ECKey
 
@@ -466,7 +466,7 @@ def _await_answers(cluster: Cluster, addresses: dict[str, str]) -> None:
         while not _answers(address):
             if pid_holding(_pid_file(cluster, name)) is None or time.monotonic() > deadline:
                 lines = _log_file(cluster, name).read_text(errors="replace").strip().splitlines()
-                raise ClusterError(f"the gateway of {name} does not start: {lines[-1] if lines else 'it says nothing'}")
+                raise ClusterError(f"the gateway of {name} does not start: {lines[-1] if lines else 'no output'}")
             time.sleep(_LOOK_S)
 
 
@@ -491,7 +491,7 @@ def stop_gateways(cluster: Cluster) -> None:
 
 
 def describe_gateway(cluster: Cluster, place: NodePlace) -> dict[str, Any]:
-    """Return the addresses of a hospital's FHIR server and staff pages, with tokens for a physician and a program.
+    """Return the URLs of a hospital's FHIR server and staff pages, and tokens for a physician and a service client.
 
     None while no token is available.
     """
@@ -527,7 +527,7 @@ def gateway_pid(cluster: Cluster, place: NodePlace) -> int:
 
 
 def _program_token(cluster: Cluster, token_url: str) -> Any:
-    """Get a token for a program with SMART Backend Services."""
+    """Get a token for a service client with SMART Backend Services."""
     from joserfc import jwt
     from joserfc.jwk import ECKey
 
@@ -642,7 +642,7 @@ class Stage:
         click.echo(for_standard_error(f"    {words}", "  "), err=True)
 
     def run(self, *arguments: str, expect: int = Exit.OK, show: bool = True, cwd: Path | None = None) -> dict[str, Any]:
-        """Run one command with ``--json`` and return its answer.
+        """Run one command with ``--json`` and return its output.
 
         Raises:
             CareTraceError: it ended with another exit code than expected.
@@ -686,7 +686,7 @@ class Stage:
         command = [sys.executable, "-P", "-m", "cli.main", *arguments, *(["--json"] if json_too else [])]
         return subprocess.run(
             command,
-            # A command fits its answer to a terminal only if it writes there itself.
+            # A command fits its output to a terminal only if it writes there itself.
             stdout=sys.stderr if not json_too and is_terminal() and sys.stderr.isatty() else subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -705,7 +705,7 @@ def expect(is_so: bool, words: str) -> None:
     """Stop the demo if a condition does not hold.
 
     Raises:
-        CareTraceError: with these words.
+        CareTraceError: with the message ``words``.
     """
     if not is_so:
         raise CareTraceError("demo.surprise", words)

@@ -1,7 +1,7 @@
-"""``caretrace testnet``: starts a complete network on one machine, causes faults in it, and removes it.
+"""``caretrace testnet``: starts a complete network on one machine, injects faults into it, and removes it.
 
-``cluster`` has its processes, ``relay`` cuts and slows their connections, and ``dishonesty`` forges blocks and votes.
-``people`` has its test people, and ``tour`` the page that shows it to newcomers.
+``cluster`` has its processes, ``relay`` cuts and slows their connections, and ``byzantine`` forges blocks and votes.
+``people`` has its test people, and ``tour`` the page that shows it to new users.
 """
 
 import re
@@ -179,7 +179,7 @@ def _found(
     """Create homes, organisation keys (outside the homes), and a genesis file that every founder has signed."""
     if folder.exists() and any(folder.iterdir()):
         raise CareTraceError(
-            "testnet.exists", f"{folder} is not empty and contains no test network", hint="another --dir"
+            "testnet.exists", f"{folder} is not empty and contains no test network", hint="choose another --dir"
         )
     parameters = with_few(count, usual_parameters(engine), engine, allow_fewer=allow_fewer)
     gateways = min(GATEWAYS, count) if has_gateways else 0
@@ -257,7 +257,7 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
     type=click.IntRange(0, NEWEST),
     default=RELEASED,
     show_default=True,
-    help=f"Protocol version of a new network. For programs of releases 0.5.0 and 0.6.0, choose {FOUNDING}.",
+    help=f"Protocol version of a new network. For clients of releases 0.5.0 and 0.6.0, choose {FOUNDING}.",
 )
 @click.option(
     "--gateway",
@@ -298,7 +298,7 @@ def up(
         _refuse_changes(load_cluster(folder), asked_count, asked_engine, base_port)
         if has_gateways and not load_cluster(folder).provider:
             raise CareTraceError(
-                "testnet.exists", f"the network in {folder} was made without gateways", hint="another --dir"
+                "testnet.exists", f"the network in {folder} was made without gateways", hint="choose another --dir"
             )
     tell = partial(click.echo, err=True)
     cluster = open_network(
@@ -592,7 +592,7 @@ def partition(side: str, other: str | None, one_way: bool, folder: Path) -> Answ
     "kbit_per_s",
     type=click.IntRange(0),
     default=0,
-    help="Rate of the node's line in kbit/s, in each direction.",
+    help="Bandwidth of the node's network link in kbit/s, in each direction.",
 )
 @testnet_folder
 def slow(name: str, delay_ms: int, jitter_ms: int, loss_percent: int, kbit_per_s: int, folder: Path) -> Answer:
@@ -625,7 +625,7 @@ def _weather_words(fields: dict[str, Any]) -> str:
     cuts = [f"nothing arrives from {cut['from']} at {cut['to']}" for cut in fields["cuts"]]
     slow = [
         f"{s['name']} is slow: {s['delay_ms']} ms, give or take {s['jitter_ms']}, and {s['loss_percent']} % lost"
-        + (f", on a line of {s['kbit_per_s']} kbit/s" if "kbit_per_s" in s else "")
+        + (f", on a link of {s['kbit_per_s']} kbit/s" if "kbit_per_s" in s else "")
         for s in fields["slow"]
     ]
     return "\n".join(cuts + slow) or "all connections work"
@@ -666,7 +666,7 @@ _ATTEMPTS = 3
 @click.argument("name")
 @testnet_folder
 def tamper(name: str, folder: Path) -> Answer:
-    """Change the past in a node's database, as a dishonest administrator could, and let verification find it.
+    """Tamper with a node's stored ledger, as a dishonest administrator could, and let verification find it.
 
     The database now claims that the newest transaction had no effect. `caretrace ledger verify` names the block. Then
     the node fetches the true ledger from the other members.

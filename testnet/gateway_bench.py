@@ -1,4 +1,4 @@
-"""The benchmark of the main job: a laboratory files results at one hospital, and physicians read them at another.
+"""The gateway benchmark: a laboratory submits results at one hospital, and physicians read them at another.
 
 All requests go through the gateways. Costs are the processor time of all nodes and gateways, until the last
 confirmation is committed. The load's own time and that of the login provider are left out.
@@ -140,7 +140,7 @@ class Chart:
 
 
 def invented(kind: str, chart: Chart, number: int) -> Json:
-    """Return a resource of a patient that is like no other."""
+    """Return a unique synthetic FHIR resource for a patient."""
     subject = {"reference": f"Patient/{chart.id}"}
     code = {"coding": [{"system": "urn:oid:2.999.3", "code": f"T{number % 40}"}], "text": f"Test {number % 40}"}
     chance = random.SystemRandom()
@@ -204,10 +204,10 @@ def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient
 
 
 class MainJob:
-    """Runs the cases on a new test network with gateways. Each method of a case returns its figures."""
+    """Runs the cases on a new test network with gateways. Each method of a case returns its metrics."""
 
     def __init__(self, cluster: Cluster, history: int, chart_times: int = 1) -> None:
-        """``history`` counts the records of the patient with a long file. ``chart_times`` multiplies ``CHART``."""
+        """``history`` counts the records of the patient with a long chart. ``chart_times`` multiplies ``CHART``."""
         self._cluster = cluster
         self._history = history
         self._chart_counts = {kind: count * chart_times for kind, count in CHART.items()}
@@ -216,7 +216,7 @@ class MainJob:
         self._charts = new_charts(self._cluster, PATIENTS)
 
     def run(self, cases: Sequence[Case], tell: Callable[[str], None]) -> dict[str, Figures]:
-        """Return the figures of these cases. ``bulk`` runs with all but ``distant``: it files what they read."""
+        """Return the metrics of these cases. ``bulk`` runs with all but ``distant``: it ingests their data."""
         figures, wanted = dict[str, Figures](), {*cases, "bulk"} if {*cases} - {DISTANT} else {*cases}
         for case in (each for each in CASES if each in wanted):
             tell(f"measuring the case {case}")
@@ -224,7 +224,7 @@ class MainJob:
         return figures
 
     def bulk(self) -> Figures:
-        """File results in transactions, one after the other."""
+        """Ingest results in FHIR transactions, one after the other."""
         count = PATIENTS * RESULTS_EACH
 
         def send(client: FhirClient, number: int) -> None:
@@ -234,7 +234,7 @@ class MainJob:
         return self._measure(count, partial(_drive, [laboratory], count // TRANSACTION_ENTRIES, send))
 
     def posts(self) -> Figures:
-        """File single results, from several senders at once."""
+        """Ingest single results, from several senders at once."""
 
         def send(client: FhirClient, number: int) -> None:
             client.ask("/Observation", invented("Observation", self._charts[number % PATIENTS], number))
@@ -272,7 +272,7 @@ class MainJob:
         return self._chart(lambda: None)
 
     def distant(self) -> Figures:
-        """Do the same while all hospitals are far from each other."""
+        """Run the case ``chart`` with a long round-trip time between all hospitals."""
         # The relay delays a packet at both of its ends.
         far = {each.name: Slowness(ROUND_TRIP_MS // 4, 0, 0, 0) for each in self._cluster.places}
         figures = self._chart(partial(change_weather, self._cluster, Weather(slow=far)))
@@ -302,7 +302,7 @@ class MainJob:
         return self._measure(sum(self._chart_counts.values()), search_all, is_read=True)
 
     def history(self) -> Figures:
-        """After a restart, file a result and search for allergies: in a long file, and in one with a tenth of it."""
+        """After a restart, ingest a result and search for allergies: in a long chart, and in one a tenth as long."""
         short, long = new_charts(self._cluster, 2)
         with closing(_laboratory(self._cluster)) as laboratory:
             self._file(laboratory, short, "Observation", self._history // 10)
@@ -328,7 +328,7 @@ class MainJob:
         return large | figures | {"search_ratio": self._search_ratio(short, long)}
 
     def _search_ratio(self, short: Chart, long: Chart) -> float:
-        """Return how many times more the first search for allergies costs in the long file."""
+        """Return how many times more the first search for allergies costs in the long chart."""
 
         def search(chart: Chart) -> Figures:
             if (found := client.count(f"/AllergyIntolerance?patient.identifier={chart.did}")) != ALLERGIES:
@@ -445,12 +445,12 @@ class MainJob:
 
 
 def report_lines(figures: dict[str, Figures]) -> list[tuple[str, str]]:
-    """Return the name and the text of each figure."""
+    """Return the name and the text of each metric."""
     names = {
         "read": "a read alone",
         "readers": f"a read among {READERS} readers",
         "chart": "a record of a whole chart",
-        "bulk": "a record filed in bulk",
+        "bulk": "a record ingested in bulk",
         "posts": f"a record posted by {SENDERS} senders",
     }
     costs = "{checks} checks, {cpu_ms} ms of processor time, {blocks} blocks; {per_second} a second"
@@ -458,8 +458,8 @@ def report_lines(figures: dict[str, Figures]) -> list[tuple[str, str]]:
     others = (
         ("plain", "a read from plain SQLite", "{checks} checks, {cpu_ms} ms of processor time; {per_second} a second"),
         ("distant", "a distant chart", "{seconds} s for {count} records, with round trips of {round_trip_ms} ms"),
-        ("history", "first result, long file", "{ratio} times the cost at a tenth of its {records} records"),
-        ("history", "allergies, long file", "{search_ratio} times the cost at a tenth of its {records} records"),
+        ("history", "first result, long chart", "{ratio} times the cost at a tenth of its {records} records"),
+        ("history", "allergies, long chart", "{search_ratio} times the cost at a tenth of its {records} records"),
         ("large", f"a record of {LARGE_MB} MB", "the gateway grows by {gateway_growth_mib} MiB"),
         ("readers", "confirmations", "{confirmed_after_s} s after the last read"),
     )

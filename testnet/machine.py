@@ -35,7 +35,7 @@ def describe_machine(folder: Path) -> Machine:
     if filesystem in ("tmpfs", "ramfs"):
         raise CareTraceError(
             "bench.in_memory",
-            f"{folder} lies on {filesystem}, where a sync costs nothing, so the figures would be wrong",
+            f"{folder} is on {filesystem}, where a sync costs nothing, so the measurements would be wrong",
             hint="name a folder on a disk with --dir",
         )
     return Machine(len(os.sched_getaffinity(0)), filesystem, fsync_ms(folder), verify_rate())
@@ -90,7 +90,7 @@ def cpu_seconds(place: NodePlace) -> float:
 
 
 def process_seconds(pid: int) -> float:
-    """Return the same for any process."""
+    """Return the processor time that a process has used, in seconds."""
     # The id that clock_getcpuclockid(3) gives on Linux. /proc counts only steps of 10 ms.
     return time.clock_gettime(~pid << 3 | 2)
 

@@ -80,11 +80,11 @@ class OpenIdProvider:
         self.forms: list[dict[str, str]] = []
         """The form of each POST."""
         self.userinfo: dict[str, dict[str, Any]] = {}
-        """The answers of the userinfo endpoint, by ``Authorization`` header."""
+        """The responses of the userinfo endpoint, by ``Authorization`` header."""
         self.asked: list[str] = []
         """The path of each request."""
         self.answers: dict[str, Any] = {}
-        """Replaces the usual answer for a path: text, bytes, or an object."""
+        """Replaces the usual response for a path: text, bytes, or an object."""
 
     def __enter__(self) -> Self:
         Thread(target=self.serve, daemon=True).start()

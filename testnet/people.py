@@ -105,7 +105,7 @@ def _few_records(bundle: dict[str, Any]) -> dict[str, Any]:
     taken = [entry for entry in bundle["entry"] if _is_taken(entry["resource"])]
     for entry in taken:
         if entry["resource"]["resourceType"] == "Patient":
-            # With its own number, no other patient could have this file: a hospital gives each number to one patient.
+            # With the Bundle's own MRN, no other patient could import the same Bundle: an MRN belongs to one patient.
             entry["resource"]["identifier"] = [{"system": NUMBER_SYSTEM, "value": PATIENT_NUMBER}]
         _complete(entry["resource"])
     measured = next(entry for entry in taken if _EARLIER in _codes(entry["resource"]))

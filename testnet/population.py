@@ -1,4 +1,4 @@
-"""The patients and practitioners of a benchmark, and the calls that they sign."""
+"""The patients and practitioners of a benchmark, and the transactions that they sign."""
 
 import os
 import time
@@ -25,7 +25,7 @@ _ENROLLED_S = 365 * 24 * 3600  # Nodes raise an alarm in the last 30 days.
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """A key pair, and the member that pays for its calls."""
+    """A key pair, and the member that pays for its transactions."""
 
     seed: bytes
     key: bytes
@@ -49,14 +49,14 @@ def make_person(member: str) -> Person:
 
 
 def signed(chain_id: bytes, person: Person, method: str, arguments: Value) -> bytes:
-    """Sign a call that needs one signature."""
+    """Sign a transaction that needs one signature."""
     not_after_s = int(time.time()) + _LIFETIME_S
     body = encode_body(chain_id, os.urandom(16), not_after_s, person.member, [person.key], method, arguments)
     return encode_envelope(body, [sign_body(body, person.seed)])
 
 
 def sponsored(chain_id: bytes, node: Node, service_key: bytes, person: Person, method: str, arguments: Value) -> bytes:
-    """Sign a call and have the member's node add its signature."""
+    """Sign a transaction and have the member's node add its signature."""
     not_after_s = int(time.time()) + _LIFETIME_S
     signers = [person.key, service_key]
     body = encode_body(chain_id, os.urandom(16), not_after_s, person.member, signers, method, arguments)
@@ -130,13 +130,13 @@ def post_and_wait(node: Node, envelopes: list[bytes]) -> None:
     for start in range(0, len(envelopes), 250):
         answer = node.post_batch(envelopes[start : start + 250], Json)
         if answer["refused"]:
-            raise CareTraceError("bench.set_up", f"the network refused a call of the set-up: {answer['refused'][0]}")
+            raise CareTraceError("bench.set_up", f"the network refused a set-up transaction: {answer['refused'][0]}")
         for tx_id in answer["transactions"][-1:]:
             node.get_bytes(f"/v1/transactions/{tx_id}/receipt", wait_s=30)
 
 
 def workload(people: Population, offset: int, step: int) -> Iterator[bytes]:
-    """Sign calls without end: alternately a grant to one practitioner, and a request that an earlier grant permits.
+    """Sign transactions without end: alternately a grant, and a request that an earlier grant permits.
 
     Workers with the same ``step`` and different ``offset`` divide the patients between them.
     """

@@ -34,8 +34,8 @@ _LOOK_S = 0.05
 class Slowness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The delay of a node's traffic in both directions.
 
-    Each piece waits ``delay_ms``, plus or minus ``jitter_ms``, without overtaking another. TCP resends lost packets, so
-    ``loss_percent`` of the pieces, and all behind them, wait for that long. All connections of the node share a line
+    Each chunk waits ``delay_ms``, plus or minus ``jitter_ms``, without overtaking another. TCP resends lost packets, so
+    ``loss_percent`` of the chunks, and all behind them, wait for that long. All connections of the node share a link
     of ``kbit_per_s`` in each direction; 0 means no limit.
     """
 
@@ -60,7 +60,7 @@ class Forecast(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class RelayReport(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The relay's answer: its process, and the current settings."""
+    """The relay's response: its process, and the current settings."""
 
     pid: int
     weather: Weather
@@ -72,10 +72,10 @@ def relay_socket(folder: Path) -> Path:
 
 
 def ask_relay(folder: Path, word: Forecast) -> RelayReport | None:
-    """Send a command to the relay, and return its answer; None if it does not run.
+    """Send a command to the relay, and return its response; None if it does not run.
 
     Raises:
-        ClusterError: the answer is invalid.
+        ClusterError: the response is invalid.
     """
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(_ASK_S)
@@ -167,7 +167,7 @@ _PIECE_BYTES = 16 * 1024
 _HELD_BYTES_MAX = 1 << 20
 # Time after which TCP sends a lost packet again.
 _RESEND_S = 0.2
-# On a line with a rate, a piece is one packet or takes this long. A connection queues at most ``_QUEUE_S`` of data.
+# On a rate-limited link, a chunk is one packet or takes this long. A connection queues at most ``_QUEUE_S`` of data.
 _PIECE_S = 0.02
 _PACKET_BYTES = 1460
 _QUEUE_S = 0.1
@@ -177,7 +177,7 @@ Uniform = Callable[[float, float], float]
 
 
 class Flow:
-    """One direction of a connection: pieces of data in order, each with the time of its arrival."""
+    """One direction of a connection: chunks of data in order, each with the time of its arrival."""
 
     def __init__(self, sender: str, receiver: str, source: socket.socket, sink: socket.socket) -> None:
         """Carry data from ``source`` to ``sink``."""
@@ -202,7 +202,7 @@ class Flow:
 
     @property
     def due_s(self) -> float | None:
-        """The time at which the next piece arrives."""
+        """The time at which the next chunk arrives."""
         return self._held[0][0] if self._held and not self.is_blocked else None
 
     def read(self, size_bytes_max: int, arrival_s: Callable[[int], float]) -> None:
@@ -280,7 +280,7 @@ class Relay:
         self._uniform = uniform
         self._weather = Weather()
         self._cables: list[Cable] = []
-        # Until when a node's line is in use, by its name and by whether that is the sending direction.
+        # Until when a node's link is in use, by its name and by whether that is the sending direction.
         self._busy_until_s: dict[tuple[str, bool], float] = {}
         self._listeners: list[socket.socket] = []
         self._selector = selectors.DefaultSelector()
@@ -384,7 +384,7 @@ class Relay:
         return delay_s + (_RESEND_S if self._uniform(0, 100) < slow.loss_percent else 0.0)
 
     def _pause_s(self) -> float | None:
-        """Return the time until the next piece is due; None if there is none."""
+        """Return the time until the next chunk is due; None if there is none."""
         due = [
             flow.due_s
             for cable in self._cables

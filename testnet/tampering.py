@@ -1,4 +1,4 @@
-"""Changes the past in a node's database, and lets the verification find it."""
+"""Tampers with a node's stored ledger, and lets the verification find it."""
 
 import shutil
 from typing import TYPE_CHECKING

@@ -3,7 +3,7 @@
 It is a process of its own beside the nodes. A hospital's node has none of it.
 
 ``process``   starts and stops that process; the commands need nothing else
-``server``    its web servers on loopback: the tour's page, and a door for each person with a key
+``server``    its web servers on loopback: the tour's page, and a proxy ("door") for each person with a key
 ``state``     what it has done so far, and the thread that does the next thing
 ``cast``      the test people, and how they reach their hospitals
 ``steps``     what the buttons do

@@ -49,7 +49,7 @@ class TourState(Struct, kw_only=True):
 
 
 class Tour:
-    """Lives the week, and runs the steps, one at a time."""
+    """Simulates the sample week, and runs the steps, one at a time."""
 
     def __init__(self, cluster: Cluster) -> None:
         """Continue from the stored state, if there is one.

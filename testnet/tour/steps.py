@@ -67,7 +67,9 @@ def forgery(cast: Cast) -> Iterator[Event]:
             if error.code != "signature.invalid":
                 raise
         else:
-            raise ClusterError(f"{place.name} has accepted the forged call {decode_transaction(forged).id.hex()}")
+            raise ClusterError(
+                f"{place.name} has accepted the forged transaction {decode_transaction(forged).id.hex()}"
+            )
     yield Event("rejected", facts={"rejecting": len(running), "hospitals": len(cast.cluster.places)})
 
 
@@ -86,7 +88,7 @@ def failure(cast: Cast) -> Iterator[Event]:
 
 
 def tampering(cast: Cast) -> Iterator[Event]:
-    """Change the past in a hospital's database, find it, and let the node fetch the true ledger."""
+    """Tamper with a hospital's stored ledger, detect it, and let the node fetch the true ledger."""
     place, voting = _spare_hospital(cast)
     cast.catch_up(place)
     yield Event("stopping", facts={"hospital": place.name})
@@ -144,7 +146,7 @@ def _ask(cast: Cast) -> Iterator[Event]:
 
 
 def _result_in(content: bytes) -> str:
-    """Return a measurement in words. People may have added any other record, which gets only its size."""
+    """Return a measurement as text. People may have added any other record, which gets only its size."""
     try:
         result = json.loads(content)
         return "{} {value} {unit}".format(result["code"]["text"], **result["valueQuantity"])

@@ -1,6 +1,6 @@
-"""An invented week in the record system of the test patient's hospital, as CSV.
+"""A synthetic week of the EHR access log of the test patient's hospital, as CSV.
 
-Two wards look at their own patients. One nurse of the maternity ward also looks at the test patient, her neighbour, at
+Two wards access their own patients. One nurse of the maternity ward also accesses the test patient, her neighbour, at
 night.
 """
 

@@ -1,6 +1,6 @@
-"""The week of the test people, which fills the pages. The tour lives it when its page is first opened.
+"""The week of the test people, which fills the pages. The tour simulates it when its page is first opened.
 
-Records and the hospital's own log are about earlier days. Everything on the ledger has the time at which it really
+Records and the hospital's access log are about earlier days. Everything on the ledger has the time at which it really
 happened. A chapter can run again after it has failed halfway.
 """
 
@@ -70,7 +70,7 @@ def records(cast: Cast, week: Week) -> None:
 
 
 def own_log(cast: Cast, week: Week) -> None:
-    """Import the log of the hospital's record system, and the tables that the privacy officer needs."""
+    """Import the access log of the hospital's EHR, and the tables that the privacy officer needs."""
     place = cast.place(PATIENT.hospital)
     home = Home(place.home)
     if _SOURCE not in load_config(home, {}).log_sources:
