@@ -1,11 +1,13 @@
-"""Builds a node from its parts, and starts its tasks. Only this package opens nurseries for the whole node.
+"""Wires a node's components together, and starts its tasks. Only this package opens nurseries for the whole node.
 
 * ``process``: runs a node from start to stop. Read this first.
 * ``gateway``: the process of a FHIR gateway.
-* ``replica``: connects the parts that take part in agreement. ``parts`` adds custody and everything else.
-* ``ledger``: opens and verifies the ledger, and heals a damaged one.
-* ``status``: readiness, warnings, duties and gauges. ``logs`` writes the log lines.
-* ``supervision``: the lock of a home, the errors that end a node, and the watches over the vault and the disks.
-* ``adoptions``: takes in the backup of a member that this one succeeds.
-* ``vaults``, ``libp2p_loading``: small, because commands load them without the rest of the node.
+* ``replica``: wires the components of consensus and replication. ``wiring`` adds custody and everything else.
+* ``ledger``: opens and verifies the ledger, and replaces a damaged one.
+* ``status``, ``alerts``, ``gauges``, ``last_hour``, ``logs``: what operators and Prometheus see of a node.
+* ``supervision``: the lock of a home, the errors that stop a node, and the monitors of the vault and the disks.
+* ``home_watch``, ``store_watch``, ``login_watch``, ``disk_proof``: monitor files, the store, logins and the disk.
+* ``scheduled_backups``, ``at_rest``: make backups, and encrypt files of older releases.
+* ``adoptions``: imports the backup of a member that this one succeeds.
+* ``vaults``, ``login_checks``, ``founding_connections``, ``libp2p_loading``: commands load these without a node.
 """

@@ -1,4 +1,4 @@
-"""Takes in the backups that ``caretrace vault adopt`` has left in the home, once this member is the successor.
+"""Imports the backups that ``caretrace vault adopt`` has left in the home, once this member is the successor.
 
 Each step can be repeated, and replaces nothing that this member has. So after a crash the node just begins again.
 """
@@ -70,10 +70,10 @@ log = logging.getLogger("caretrace.custody")
 
 
 class Adoptions(Follower[str]):
-    """The adopted backups of one home.
+    """Imports the backups of members that this one succeeds.
 
     Attributes:
-        warnings: by member, why its backup is not taken in yet.
+        warnings: by member, why its backup is not imported yet.
     """
 
     name = "adoptions"
@@ -92,18 +92,18 @@ class Adoptions(Follower[str]):
         parts.erasures.adopting = set(self._waiting())
 
     def on_members_changed(self) -> None:
-        """Look at once whether this member has become a successor."""
+        """Check at once whether this member has become a successor."""
         self._parts.erasures.adopting |= self._waiting().keys()
         self.rescan()
 
     @override
     async def keys_due(self) -> Iterable[str]:
-        """Return the one key: the folder of the adopted backups says what is due."""
+        """Return the only job: checking the folder of adopted backups."""
         return ("backups",)
 
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
-        """Take in what is due. After a succession, all followers look for the work that has come with it."""
+        """Import pending backups. After a succession, make all workers scan for the jobs that came with it."""
         predecessors = self._predecessors
         if await self.take_in() or predecessors != self._known_predecessors:
             for follower in self._parts.followers:
@@ -123,7 +123,7 @@ class Adoptions(Follower[str]):
         return found
 
     async def take_in(self) -> bool:
-        """Take in the newest backup of each predecessor. Return whether there was one."""
+        """Import the newest backup of each predecessor. Return whether there was one."""
         waiting, is_changed = self._waiting(), False
         self._parts.erasures.adopting = set(waiting)
         self.warnings = {member: self.warnings[member] for member in waiting if member in self.warnings}
@@ -132,14 +132,14 @@ class Adoptions(Follower[str]):
                 if why := self._why_not(member, newest):
                     self.warnings[member] = f"the adopted backup of {member} {why}"
                     continue
-                self.warnings[member] = f"the node is taking in the backup of {member}: some records are still missing"
+                self.warnings[member] = f"the node is importing the backup of {member}: some records are still missing"
                 with ExitStack() as stores:
                     await _Adoption(member, Home(newest), self._home, self._parts, stores).take_in(older)
             except _FAILURES as error:
-                self.warnings[member] = f"the backup of {member} cannot be taken in, and the node retries: {error}"
+                self.warnings[member] = f"the backup of {member} cannot be imported, and the node retries: {error}"
                 log.error("%s", self.warnings[member])
                 continue
-            log.info("the backup %s is taken in", newest.name)
+            log.info("the backup %s was imported", newest.name)
             del self.warnings[member]
             self._parts.erasures.adopting.discard(member)
             is_changed = True
@@ -148,7 +148,7 @@ class Adoptions(Follower[str]):
     def _why_not(self, member: str, folder: Path) -> str:
         key, custodian = (folder / OLD_KEY_FILE).read_bytes(), self._parts.custodian
         owner = MEMBER_KEYS.get(self._parts.opened.ledger.state, key)
-        # Attack: somebody seals an invented backup to this member's public key.
+        # Attack: somebody encrypts a forged backup to this member's public key.
         if owner is None or (owner.member, owner.kind) != (member, "encryption"):
             return f"has keys that {member} never had: remove {folder}"
         if key not in map(partial(public_key, "encryption"), custodian.encryption_secrets):
@@ -183,7 +183,7 @@ class _Adoption:
         return DataKeys(store, custodian.encryption_key, custodian.encryption_secrets)
 
     async def take_in(self, older: list[Path]) -> None:
-        """Take in everything, and remove this backup. The ``older`` ones go unused: they have what was forgotten."""
+        """Import and remove this backup. Discard the ``older`` ones, which may contain forgotten patients."""
         parts = self._parts
         await in_thread(move_restored_files, self._old.key_file.parent, *self._old.databases)
         await in_thread(move_restored_log, self._old.key_file.parent, self._old.own_log_folder)
@@ -196,7 +196,7 @@ class _Adoption:
         if (staff := self._old.staff_folder / self._member).exists():
             await parts.staff.adopt(staff.read_bytes())
         patients = await in_thread(self._patients, reads_only=True)
-        # What narrows access comes before the data keys, because a record is served as soon as its key is here.
+        # Access restrictions come before the data keys, because a record is served as soon as its key is here.
         renamed = partial(parts.patient_names.adopted_number, self._names, self._member)
         await in_thread(adopt_desk_notes, self._keys, parts.data_keys, renamed)
         await in_thread(adopt_relations, self._keys, parts.data_keys)
@@ -243,7 +243,7 @@ class _Adoption:
         return [did for did, _ in all_patients(self._ledger)]
 
     def _take_moves(self, patients: list[bytes]) -> None:
-        """Keep where each record went that has left its file with a number."""
+        """Import where each record went when its MRN was moved to another chart."""
         state, own = self._ledger.state, self._parts.patient_numbers
         for source in {source for patient in patients for _, source in self._numbers.former_files(patient)}:
             person = PEOPLE.get(state, source)
@@ -253,7 +253,7 @@ class _Adoption:
                     own.keep_record_move(record, move)
 
     def _take_record(self, keys: DataKeys, record: bytes, is_owed: bool) -> None:
-        """Keep a record that this member holds now, or must register. Of any other, remove the ciphertext."""
+        """Import a record that this member holds now, or must register. Otherwise remove its ciphertext."""
         own, state = self._parts.data_keys, self._ledger.state
         entry = RECORDS.get(state, record)
         holders = own_holders(state, load_holders(state, record, entry), self._parts.config.name) if entry else ()
@@ -264,7 +264,7 @@ class _Adoption:
             return
         kept = None
         with suppress(BlobNotFoundError, DataKeyDamagedError):
-            # A record that was filed again since this backup has its ciphertext under another id.
+            # A record that was ingested again since this backup has its ciphertext under another id.
             kept = own.get(record if entry else current_id(own, current_id(self._keys, record)))
         is_held = any(holder.destroyed_ms is None for holder in holders)
         if keys is self._keys and (is_held or (is_owed and entry is None)):
@@ -281,7 +281,7 @@ class _Adoption:
         keys.destroy(record)
 
     def _take_ciphertext(self, keys: DataKeys, blob: bytes) -> None:
-        """Copy a ciphertext that is a row. The command has copied those that are files."""
+        """Copy a ciphertext that is stored as a database row. The command has copied those stored as files."""
         vault = self._parts.vault
         if (source := Vault(vault.files, keys.store)).is_row(blob):
             try:
@@ -296,14 +296,14 @@ class _Adoption:
                 self._parts.deposits.registrations.store(owed, key)
 
     def _take_logins(self) -> None:
-        """Copy the keys that were kept for staff, and add the proofs of logins and the notes of searches."""
+        """Import the keys held for staff, the proofs of logins, and the search log."""
         custodian, notes = self._parts.custodian, self._notes.files()
         seal_journals(self._old.logins_folder, custodian.encryption_key)
         for path in sorted(self._old.logins_folder.glob("*")):
             self._home.logins_folder.mkdir(mode=0o700, exist_ok=True)
             folder = Folder.of_others(self._home.logins_folder)
             if not _KEY_OF_LOGIN.match(path.name):
-                # A line that was sealed again has other bytes.
+                # A re-encrypted entry has different bytes.
                 identity: Callable[[bytes], object] = partial(
                     opened_line, encryption_secrets=custodian.encryption_secrets
                 )
@@ -316,7 +316,7 @@ class _Adoption:
                 folder.write(path.name, path.read_bytes())
 
     def _take_log(self) -> None:
-        """Check the old log against its seals, and add its lines to this member's log, which seals them again."""
+        """Verify the old access log against its checkpoints. Add its entries to this member's log, for new ones."""
         parts, member, old = self._parts, self._member, self._log
         if not self._old.own_log_folder.exists():
             return
@@ -331,7 +331,7 @@ class _Adoption:
 
         newest = SEALS.get(self._ledger.state, member)
         for seal, why in old.inspect(newest.number + 1 if newest else 0, verify, lambda *_: None).changed.items():
-            log.error("the adopted access log of %s does not match its seal %d: %s", member, seal, why)
+            log.error("the adopted access log of %s does not match its checkpoint %d: %s", member, seal, why)
         parts.own_log.adopt(old, member, renamed, self._wall_ms())
         parts.own_log.adopt_findings(old, member, renamed)
 

@@ -1,4 +1,4 @@
-"""Encrypts what releases up to 0.5.0 have left readable in a home, and decrypts it for the way back."""
+"""Encrypts the files that releases up to 0.5.0 left as plaintext in a home, and decrypts them for a downgrade."""
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
@@ -22,7 +22,7 @@ from node.hospital.vault.errors import VaultError
 from node.hospital.vault.store import Store
 
 PAUSE_S = 0.05
-"""Between two steps, so that new lines and readers get the file."""
+"""The pause between two steps, so that writers and readers can use the file."""
 
 Step = Callable[[], bool]
 
@@ -30,7 +30,7 @@ log = logging.getLogger("caretrace.custody")
 
 
 class Encryption(Follower[str]):
-    """Converts one file after the other, while the node works. The files say how far they are."""
+    """Encrypts one file after the other while the node runs. Each file records its own progress."""
 
     name = "encryption_at_rest"
     retry_s = 60.0
@@ -38,7 +38,7 @@ class Encryption(Follower[str]):
     rescan_s = 86_400.0
 
     def __init__(self, context: MemberContext, home: Home, own_log: OwnLog, store: Store) -> None:
-        """Look at nothing yet."""
+        """Create the worker without reading any file."""
         super().__init__(context)
         self._home = home
         self._log = own_log
@@ -56,12 +56,12 @@ class Encryption(Follower[str]):
 
     @override
     async def keys_due(self) -> Iterable[str]:
-        """Return all parts of a home that may have such files."""
+        """Return the names of all files and folders in the home that may hold plaintext."""
         return (*self._small, self._home.logins_folder.name, "own_log")
 
     @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
-        """Convert these parts. Return those that must wait."""
+        """Encrypt these files and folders. Return those that need a retry."""
         unfinished = []
         for key in keys:
             try:
@@ -78,7 +78,7 @@ class Encryption(Follower[str]):
         if key == "own_log":
             return await self._convert_log()
         path = self._home.path / key
-        # A restored store lacks the note, as its backup may have the files of an earlier release.
+        # A restored store lacks the marker, as its backup may have the files of an earlier release.
         if await in_thread(lambda: not _has_entries(path) or bool(self._store.note(key))):
             return True
         if small := self._small.get(key):
@@ -115,7 +115,7 @@ def needs_keys(home: Home) -> bool:
 
 
 def decrypt_home(home: Home, custodian: Custodian, store: Store) -> None:
-    """Give the files of a stopped node the form of release 0.5.0. After an interruption, call it again.
+    """Convert a stopped node's files to the format of release 0.5.0. After an interruption, call it again.
 
     Raises:
         VaultError, OSError: a file cannot be read or written.

@@ -15,7 +15,7 @@ FILE_NAME = "alive"
 EVERY_S = 2.0
 SILENT_S = 10.0
 _ANSWERS = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE)
-"""These errors do not mean that the disk is gone, and other parts of the node report them."""
+"""These errors do not mean that the disk is gone, and other components of the node report them."""
 
 
 class DiskProof:
@@ -25,13 +25,13 @@ class DiskProof:
         """Write nothing yet."""
         self._path = data / FILE_NAME
         self._file = -1
-        # A disk that hangs takes one thread, and busy threads of other parts do not look like such a disk.
+        # A disk that hangs takes one thread, and busy threads of other components do not look like such a disk.
         self._thread = trio.CapacityLimiter(1)
         self._waiting_since_s: float | None = None
 
     @property
     def problem(self) -> str:
-        """Why the node should move to another machine; empty while the disk answers."""
+        """Why the node should move to another machine; empty while the disk responds."""
         waited_s = 0 if self._waiting_since_s is None else trio.current_time() - self._waiting_since_s
         return f"the disk of {self._path.parent} has not answered for {waited_s:.0f} s" if waited_s > SILENT_S else ""
 
@@ -47,7 +47,7 @@ class DiskProof:
         self._waiting_since_s = None
 
     async def run(self) -> None:
-        """Prove it until cancelled. A failure ends the node."""
+        """Repeat the synced write until cancelled. A failure stops the node."""
         while True:
             await self.prove()
             await trio.sleep(EVERY_S)

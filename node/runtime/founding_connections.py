@@ -1,7 +1,7 @@
-"""Encrypted lines between hospitals that are not members of one network yet, for commands without an event loop.
+"""Encrypted connections between hospitals that do not share a network yet, for commands without an event loop.
 
-A line uses the nodes' own handshake. The caller then sends the secret of its invitation, and the listener confirms it.
-After that, both sides exchange frames. An empty frame only keeps the line open.
+A connection uses the nodes' own handshake. The dialler then sends the secret of its invitation, and the listener
+confirms it. After that, both sides exchange frames. An empty frame is a keep-alive.
 """
 
 import secrets
@@ -48,7 +48,7 @@ class _Line:
 
 
 class Lines:
-    """The lines of one command, by number. A thread serves them while the context lasts."""
+    """The connections of one command, by id. A thread serves them while the context lasts."""
 
     def __init__(self, node_seed: bytes, secret: bytes) -> None:
         """Take the key that identifies this side, and the secret of the invitation."""
@@ -69,12 +69,12 @@ class Lines:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Deliver what was sent, and close all lines and ports."""
+        """Deliver what was sent, and close all connections and ports."""
         trio.from_thread.run(self._close, trio_token=self._token)
         self._thread.join()
 
     def listen(self, addresses: Sequence[str]) -> None:
-        """Accept callers who know the secret.
+        """Accept connections from peers that know the secret.
 
         Raises:
             CareTraceError: an address cannot be used.
@@ -82,7 +82,7 @@ class Lines:
         trio.from_thread.run(self._nursery.start, self._listen, addresses, trio_token=self._token)
 
     def call(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
-        """Open a line to the holder of a key. Nothing is sent to anybody else.
+        """Connect to the owner of a node key, and return the connection's id. Nothing is sent to anybody else.
 
         Raises:
             CareTraceError: it cannot be reached, or does not confirm the secret.
@@ -90,16 +90,16 @@ class Lines:
         return trio.from_thread.run(self._call, address, node_key, proxy, trio_token=self._token)
 
     def send(self, line: int, message: bytes) -> None:
-        """Send a message. If the line has ended, ``receive`` reports that."""
+        """Send a message. If the connection has closed, ``receive`` reports that."""
         with suppress(trio.ClosedResourceError):
             trio.from_thread.run_sync(self._lines[line].outgoing[0].send_nowait, message, trio_token=self._token)
 
     def hang_up(self, line: int) -> None:
-        """End a line after the messages that were sent."""
+        """Close a connection once its queued messages are sent."""
         trio.from_thread.run_sync(self._lines[line].outgoing[0].close, trio_token=self._token)
 
     def receive(self, timeout_s: float) -> tuple[int, bytes | None]:
-        """Return a line and its next message, or None for its end.
+        """Return (connection id, message). The message is None when the connection closes.
 
         Raises:
             TimeoutError: nothing has arrived.
@@ -172,7 +172,7 @@ class Lines:
             muxer = await self._connect(address, node_key, proxy)
         except tcp.ConnectError as error:
             host, port = tcp.parse_address(address)
-            hint = "check that the command there still waits, that this is its invitation, and the firewalls"
+            hint = "check that the inviting command still runs, that this is its invitation, and the firewalls"
             detail = f"cannot reach {host}, port {port}: {error}"
             raise CareTraceError("founding.unreachable", detail, exit_code=Exit.UNREACHABLE, hint=hint) from None
         self._nursery.start_soon(muxer.start)
@@ -183,7 +183,7 @@ class Lines:
                 number = self._add(muxer)
                 self._nursery.start_soon(self._carry, number, stream, inf)
                 return number
-        detail, hint = "this invitation is no longer valid", "ask for the one that the command there shows now"
+        detail, hint = "this invitation is no longer valid", "ask for the one that the inviting command shows now"
         raise CareTraceError("founding.refused", detail, exit_code=Exit.REFUSED, hint=hint)
 
     async def _connect(self, address: str, node_key: bytes, proxy: Proxy | None) -> Muxer:

@@ -1,6 +1,6 @@
 """The process of a gateway: a FHIR server that uses one node, and runs until a signal stops it.
 
-It must not import ``parts`` or ``supervision``: they load libp2p and the rest of a node.
+It must not import ``wiring`` or ``supervision``: they load libp2p and the rest of a node.
 """
 
 import gc
@@ -38,7 +38,7 @@ __all__ = ["Front", "ListenError", "run"]
 CONNECTIONS_MAX = 512
 
 Atna = tuple[str, int, Path, Path, Path]
-"""Host and port for ATNA messages, the gateway's certificate and key, and the senders' authorities."""
+"""Host and port for ATNA messages, the gateway's certificate and key, and the senders' CA certificates."""
 Server = Callable[[trio.Event], Awaitable[None]]
 """Works until the event is set, and then finishes what it has begun."""
 
@@ -46,7 +46,7 @@ log = logging.getLogger("caretrace.gateway")
 
 
 class Front(NamedTuple):
-    """How clients reach the gateway. With a ``certificate`` it uses TLS; with ``proxies`` it answers only these."""
+    """How clients reach the gateway. With a ``certificate`` it uses TLS; with ``proxies`` it serves only these."""
 
     certificate: Path | None = None
     key: Path | None = None

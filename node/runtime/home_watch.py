@@ -1,4 +1,4 @@
-"""Looks for everything that a home has lost apart from records, which ``node.hospital.records.scrubbing`` looks for.
+"""Detects missing and damaged data in a home. ``node.hospital.records.scrubbing`` does this for records.
 
 It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all files and all
 rows of the store.
@@ -37,10 +37,10 @@ T = TypeVar("T")
 
 LOOK_EVERY_S = 15.0
 PAUSE_S = 0.2
-"""After each 500 rows, so that readers and the ledger get the processor."""
+"""The pause after each 500 rows, so that readers and the ledger get the processor."""
 ROOM_BYTES_MIN = 1 << 20
 _CHECKED_ELSEWHERE = tuple(tags_of(kind)[0] for kind in (RECORD, BLOB, INDEX))
-"""Samples find damaged records, and the node builds a damaged index of facts again."""
+"""The scrubber finds damaged records, and the node builds a damaged index of facts again."""
 _MEND = "caretrace vault verify --backup FOLDER/vault"
 
 
@@ -115,7 +115,7 @@ class HomeWatch:
         await self.look()
 
     def _check_lines(self) -> Iterator[str | None]:
-        """Open each line of the journals and the notes of searches. Yield the name of its file if it is damaged."""
+        """Decrypt each entry of the journals and the search log. Yield its file's name if it is damaged."""
         secrets = self._parts.custodian.encryption_secrets
         for name in [name for name, kind in self._inventory.files() if kind.form == "lines"]:
             try:
@@ -154,7 +154,7 @@ class HomeWatch:
             try:
                 self._parts.data_keys.find_names_key()
             except DataKeyDamagedError:
-                losses.append(Loss("", "the store has lost the key that finds patients' names and numbers", _MEND))
+                losses.append(Loss("", "the store has lost the key of the index of patients' names and MRNs", _MEND))
             what = "row {} of the store is damaged; it held a name, a key, or a note about a patient"
             rows = (slot for tag, slot in self._damaged_rows.items() if self._parts.store.is_damaged(tag))
             losses += [Loss(f"row {slot}", what.format(slot), _MEND) for slot in rows]
@@ -166,7 +166,7 @@ class HomeWatch:
         # A file that cannot be read at all is named already.
         with suppress(VaultError):
             if seals := self._parts.own_log.missing_seals():
-                what = f"own_log/ lacks the lines of {len(seals)} hourly seals: a month is missing, or is an old copy"
+                what = f"own_log/ lacks the entries of {len(seals)} checkpoints: a month is missing, or is an old copy"
                 losses.append(Loss(f"seals {seals[0]} to {seals[-1]}", what, restore_advice("own_log/YYYY-MM.db")))
         own = f"staff/{self._parts.config.name}"
         if self._inventory.path_of(own).exists() and not self._parts.staff.of(self._parts.config.name).time_ms:

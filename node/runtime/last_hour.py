@@ -50,7 +50,7 @@ def lag_of(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer
 
 
 class Recorder:
-    """Collects figures for each ten seconds, and the newest events."""
+    """Collects metrics for each ten seconds, and the newest events."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         """Begin now."""
@@ -75,7 +75,7 @@ class Recorder:
         )
 
     def on_observation(self, seen: Observation) -> None:
-        """Note the lag, and what has changed since the last look."""
+        """Record the lag, and what has changed since the last observation."""
         now_ms = self._wall_ms()
         sample = self._sample(now_ms)
         sample.lag = max(sample.lag or 0, seen.lag)
@@ -96,13 +96,13 @@ class Recorder:
         self._missing, self._is_stopped = missing, not seen.has_quorum
 
     def on_accepted(self, tx_id: bytes) -> None:
-        """Begin to time a call of this node's client. The oldest calls give way, because some are never committed."""
+        """Start timing a client's transaction. The oldest timers are dropped, because some never end."""
         self._accepted_s.setdefault(tx_id, trio.current_time())
         if len(self._accepted_s) > TIMED_CALLS_MAX:
             del self._accepted_s[next(iter(self._accepted_s))]
 
     def on_block(self, block: NewBlock) -> None:
-        """Count a block's calls at the block's own time, so that catching up does not look like load."""
+        """Count a block's transactions at the block's own time, so that catching up does not look like load."""
         now_ms, header = self._wall_ms(), block.header
         is_recent = header.time_ms >= max(self._started_ms, now_ms - HOUR_MS)
         if is_recent:
@@ -127,22 +127,22 @@ class Recorder:
 
 
 class Sampler(SingleJob):
-    """Shows the network to a recorder each second."""
+    """Passes an observation of the network to the recorder each second."""
 
     name = "last_hour"
     follows_blocks = False
     rescan_s = 0.0
-    gather_s = 1.0  # The pause comes before each look, because the engine may start after this task.
+    gather_s = 1.0  # The pause comes before each sample, because the engine may start after this task.
 
     def __init__(self, context: MemberContext, recorder: Recorder, observe: Callable[[], Observation]) -> None:
-        """Look with ``observe``."""
+        """Take each sample with ``observe``."""
         super().__init__(context)
         self._recorder = recorder
         self._observe = observe
 
     @override
     async def do(self) -> bool:
-        """Look once."""
+        """Take one sample."""
         self._recorder.on_observation(self._observe())
         return True
 

@@ -78,9 +78,9 @@ def opened(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[OpenLedger
             vote_log = open_vote_log(data, ledger, genesis, node_key)
         except VoteLogAheadError as error:
             votes_height = error.height
-            log.warning("the vote log: %s; this node follows, and votes again once it has caught up with it", error)
+            log.warning("the vote log: %s; this node is non-voting until its ledger has caught up with it", error)
         except VoteLogError as error:
-            log.error("the vote log: %s; this node follows, and votes again only with a new node key", error)
+            log.error("the vote log: %s; this node is non-voting until it has a new node key", error)
         yield OpenLedger(ledger, vote_log, votes_height)
     finally:
         if vote_log is not None:
@@ -89,11 +89,11 @@ def opened(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[OpenLedger
 
 
 def take_arrived(data: Path, genesis: Genesis) -> None:
-    """If a complete state was fetched, put it in the ledger's place."""
+    """If a complete state snapshot was fetched, replace the ledger with it."""
     ledger = data / LEDGER_FOLDER
     if is_whole(arriving_folder(ledger), genesis):
         replace_ledger(ledger)
-        log.info("the ledger goes on from the state that was taken")
+        log.info("the ledger continues from the fetched state snapshot")
 
 
 def open_ledger(data: Path, genesis: Genesis) -> Ledger:
@@ -208,14 +208,14 @@ def _executor(genesis: Genesis) -> Callable[[Header, Sequence[Transaction], Ledg
 
 # --- Healing ----------------------------------------------------------------------------------------------------------
 # The node moves a damaged or lost ledger to quarantine, and fetches a new one from the other members. If it finds the
-# damage while it runs, ``heal_running`` in ``replica`` restarts it first.
+# damage while it runs, ``replica.replace_damaged_ledger`` restarts it first.
 #
 # Nothing is repaired in place. The node's votes are in its vote log, not in the ledger. So the node follows without
 # voting until the new ledger has reached the height of that log, and then votes again (docs/adr/0019).
 
 
 def put_aside(data: Path, damage: DatabaseError, votes: str) -> None:
-    """Move the ledger of a data folder to quarantine, and note there the name of its vote log.
+    """Move the ledger of a data folder to quarantine, and record there the name of its vote log.
 
     Raises:
         QuarantineFullError: quarantine already has too many ledgers that this disk has damaged.
@@ -241,7 +241,7 @@ def ignore_damage(damage: DatabaseCorruptError) -> None:
 
 # --- Files that cannot be read ----------------------------------------------------------------------------------------
 # LevelDB maps its tables into memory. If a page cannot be read, there is no exception: the kernel kills the process
-# with SIGBUS. Python then writes a note to the home. The next start reads every file of the ledger in the ordinary way,
+# with SIGBUS. Python then writes a fault file. The next start reads every file of the ledger in the ordinary way,
 # and so gets an error with the reason and the file name.
 
 
@@ -250,7 +250,7 @@ _PART_BYTES = 1 << 20
 
 @contextmanager
 def noting_read_errors(home: Home, data: Path) -> Iterator[None]:
-    """Write a note to the home if the kernel kills the process because of an unreadable page.
+    """Write a fault file to the home if the kernel kills the process because of an unreadable page.
 
     Raises:
         OSError: this happened to the previous process, and this file still cannot be read.

@@ -11,7 +11,7 @@ _UNUSED = ("httpx", "requests")
 
 
 class _LoadedWhenUsed(ModuleType):
-    """Stands for a module until somebody reads an attribute of it."""
+    """A placeholder that imports the real module when one of its attributes is read."""
 
     @override
     def __getattr__(self, name: str) -> object:

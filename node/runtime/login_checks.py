@@ -1,6 +1,6 @@
 """The checks of logins behind ``caretrace doctor`` and ``caretrace login test``. They need no running node.
 
-It must not import ``parts`` or ``node.servers.api``: they load the rest of a node.
+It must not import ``wiring`` or ``node.servers.api``: they load the rest of a node.
 """
 
 import dataclasses
@@ -77,7 +77,7 @@ class Sample(NamedTuple):
 
 
 def check_gateway(home: Home, config: Config) -> Check:
-    """Check whether people can log in, and programs can authenticate."""
+    """Check whether people can log in, and service clients can authenticate."""
     settings = config.gateway
     try:
         socket = home.gateway_socket(config)
@@ -92,7 +92,7 @@ def check_gateway(home: Home, config: Config) -> Check:
         provider_of(home, settings)
     except ProviderError as error:
         is_ours = any(name in str(error) for name in ("gateway.ca", "gateway.id_token_secret"))
-        return Check("gateway", "bad", str(error), _PAGE if is_ours else "ask who runs the OpenID provider")
+        return Check("gateway", "bad", str(error), _PAGE if is_ours else "ask the OpenID provider's administrator")
     if not settings.roles:
         found = "nobody who logs in can read: the settings map no role of the provider ([gateway.roles])"
         return Check("gateway", "bad", found, _PAGE)
@@ -100,13 +100,15 @@ def check_gateway(home: Home, config: Config) -> Check:
 
 
 def check_issuer(home: Home, settings: GatewaySettings) -> Check:
-    """Check that the provider answers. If so, the detail is its issuer, with a last slash only if it writes one."""
+    """Check that the provider responds. If so, the detail is its issuer, with a last slash only if it writes one."""
     try:
         provider_of(home, settings, needs_keys=False)
     except ProviderError as error:
         if isinstance(error, OtherIssuerError) and error.stated.rstrip("/") == settings.issuer.rstrip("/"):
             return Check("provider", "good", error.stated)
-        return Check("provider", "bad", str(error), "check its address and authority, and that OpenID Connect is on")
+        return Check(
+            "provider", "bad", str(error), "check its address and CA certificate, and that OpenID Connect is on"
+        )
     return Check("provider", "good", settings.issuer)
 
 
@@ -284,7 +286,7 @@ class _TokenChecks:
             is_long = error.code == "token.lifetime" and claims.iat and claims.exp
             remedy = f"shorten it at the provider, or set gateway.token_minutes = {minutes:.0f}"
             return Check("exp", "bad", str(error), remedy if is_long else "use a new token, and compare the clocks")
-        return Check("exp", "good", f"the token counts for {(expires_s - (claims.iat or 0)) / 60:.0f} minutes")
+        return Check("exp", "good", f"the token is valid for {(expires_s - (claims.iat or 0)) / 60:.0f} minutes")
 
     def _person(self) -> Check:
         name, other = self._rules.person_claim, "set gateway.person_claim to a claim that never changes"
@@ -334,7 +336,7 @@ class _TokenChecks:
         except TokenError as error:
             return Check("auth_time", "bad", str(error), remedy)
         if logged_in_s is None or logged_in_s > time.time() + LEEWAY_S:
-            found = "the time of the login is missing or in the future: emergencies and offices' signatures are refused"
+            found = "the login time is missing or in the future: break-glass and staff roles' signatures are refused"
             return Check("auth_time", "bad", found, remedy)
         ago_s = max(0, int(time.time()) - logged_in_s)
         return Check("auth_time", "good", f"{ago_s} s ago; an emergency accepts up to {FRESH_LOGIN_S} s")

@@ -1,4 +1,4 @@
-"""Watches what stands between a clinician and the node: the OpenID provider, the gateway, and their certificates.
+"""Monitors what clinicians need to reach the node: the OpenID provider, the gateway, and their certificates.
 
 None of them affects readiness, because the node can still vote and serve other hospitals.
 """
@@ -29,14 +29,14 @@ _DAY_S = 86_400
 
 
 class LoginWatch:
-    """Asks the provider, reads certificates, and waits for the reports of the gateways."""
+    """Polls the provider, reads certificates, and waits for the reports of the gateways."""
 
     def __init__(self, home: Home, config: Config) -> None:
         """Watch what the settings name."""
         self.provider_problem = ""
         """Why the provider cannot be used; empty if it can."""
         self.unreadable: dict[str, str] = {}
-        """The certificates whose end is not known now, with the reason."""
+        """The certificates whose expiry is not known now, with the reason."""
         self._home = home
         self._config = config
         self._ends_s: dict[str, int] = {}
@@ -55,7 +55,7 @@ class LoginWatch:
                 nursery.start_soon(self._repeat, check)
 
     def note_report(self, report: GatewayReport) -> None:
-        """Note that a gateway runs. Several gateways may report certificates of the same name."""
+        """Record that a gateway runs. Several gateways may report certificates of the same name."""
         now_s = self._heard_s = trio.current_time()
         self._reported = self._recent_reports() | dict.fromkeys(report.certificates.items(), now_s)
 
@@ -67,9 +67,9 @@ class LoginWatch:
         return trio.current_time() - self._heard_s > GATEWAY_SILENT_S
 
     def certificate_ends_s(self) -> dict[str, int]:
-        """Return when each known certificate ends, by name."""
+        """Return when each known certificate expires, by name."""
         own = self._own.ends_s() if self._own else {}
-        # Of several ends with one name, the earliest comes last, and counts.
+        # Of several expiry times with one name, the earliest comes last, and counts.
         return dict(sorted([*self._ends_s.items(), *own.items(), *self._recent_reports()], reverse=True))
 
     def warnings(self, now_ms: int) -> Iterator[str]:
@@ -80,7 +80,7 @@ class LoginWatch:
             yield "no gateway is connected, so staff and the hospital's software cannot reach this node: start it"
         for name, ends_s in sorted(self.certificate_ends_s().items()):
             if (left_s := ends_s - now_ms // 1000) < CERTIFICATE_DAYS_MIN * _DAY_S:
-                ends = "ends" if left_s > 0 else "has ended"
+                ends = "expires" if left_s > 0 else "expired"
                 yield f"the certificate {name} {ends} at {show_time_ms(ends_s * 1000)}: renew it"
         for name, reason in sorted(self.unreadable.items()):
             yield f"the certificate {name} cannot be read: {reason}"

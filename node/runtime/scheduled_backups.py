@@ -1,7 +1,7 @@
 """Makes the node's own backups, and counts the records that no backup has yet.
 
-Each backup is ``caretrace backup create`` in a process of its own, so it never delays the node. That command notes
-its result for the node's duties.
+Each backup is ``caretrace backup create`` in a process of its own, so it never delays the node. That command records
+its result for the operator alerts.
 """
 
 import logging
@@ -30,7 +30,7 @@ class OwnBackups:
     """The backups of one home.
 
     Attributes:
-        unsaved: how many records this node has accepted since the last backup began, whoever has made that.
+        unsaved: how many records this node has accepted since the last backup began, scheduled or not.
         is_on_own_disk: whether the last backup went to the store's disk alone, so that both are lost together.
     """
 
@@ -90,7 +90,7 @@ class OwnBackups:
             command, stdin=subprocess.DEVNULL, capture_stdout=True, stderr=subprocess.STDOUT, check=False
         )
         if done.returncode:
-            log.error("the backup has failed, or lacks something: %s", done.stdout[-2000:].decode(errors="replace"))
+            log.error("the backup has failed, or is incomplete: %s", done.stdout[-2000:].decode(errors="replace"))
 
     def _shares_disk(self, folder: Path) -> bool:
         # A mount point exists also while its disk is not mounted.

@@ -1,4 +1,4 @@
-"""Looks after the database of the custody store: empties its write-ahead log, and checks all of it each day."""
+"""Maintains the database of the custody store: empties its write-ahead log, and checks all of it each day."""
 
 import logging
 from contextlib import suppress
@@ -14,13 +14,13 @@ log = logging.getLogger("caretrace.custody")
 PAUSE_S = 0.25
 """The write-ahead log is emptied after such a pause between writes."""
 BUSY_S_MAX = 30.0
-"""And after this time without a pause."""
+"""The write-ahead log is emptied after this time even without a pause."""
 CHECK_EVERY_S = 86_400.0
 RETRY_S = 60.0
 
 
 class StoreWatch:
-    """Keeps small damage from costing rows. ``VaultWatch`` reports a store that cannot be used."""
+    """Limits how many rows small damage can destroy. ``VaultWatch`` reports a store that cannot be used."""
 
     def __init__(self, store: Store) -> None:
         """Check nothing yet."""

@@ -47,7 +47,7 @@ log = logging.getLogger("caretrace.custody")
 
 
 class RecordsOwedError(VaultError):
-    """Release 0.5.0 would never register the records that the node still owes."""
+    """Accepted records are pending registration ("owed" in the code), and release 0.5.0 would never register them."""
 
     code = "vault.records_owed"
 
@@ -100,7 +100,7 @@ def unpack_store(home: Home, environment: Mapping[str, str], encryption_secrets:
     config = load_config(home, environment)
     with locked(home), closing(Store(StorePlace.of(home, config))) as store:
         if count := len([*store.items(OWED)]):
-            raise RecordsOwedError(f"the ledger has not registered all accepted records; calls that wait: {count}")
+            raise RecordsOwedError(f"the ledger has not registered all accepted records; pending transactions: {count}")
         key = load_key_file(home.key_file).public["encryption"]
         decrypt_home(home, Custodian(config.name, b"", b"", key, b"", encryption_secrets), store)
         if isinstance(config.vault, BucketSettings):
@@ -182,7 +182,7 @@ def _credentials(home: Home, settings: BucketSettings, environment: Mapping[str,
     except OSError as error:
         raise _wrong(f"{path}: {error.strerror}") from None
     except (msgspec.ValidationError, ValueError):
-        raise _wrong(f"{path} is no TOML with access_key_id and secret_access_key") from None
+        raise _wrong(f"{path} is not a TOML file with access_key_id and secret_access_key") from None
 
 
 def _wrong(detail: str) -> ConfigError:

@@ -1,4 +1,4 @@
-"""Builds a node's parts from its home, and connects them. Nothing runs yet."""
+"""Builds a node's components from its home, and connects them. Nothing runs yet."""
 
 import os
 import secrets as randomness
@@ -128,7 +128,7 @@ class _Peers:
 
 
 class Parts(Replica):
-    """All parts of one node, connected: the replica, custody, and the parts that serve HTTP."""
+    """All components of one node, wired together: the replica, custody, and the services behind the HTTP APIs."""
 
     def __init__(
         self,
@@ -142,7 +142,7 @@ class Parts(Replica):
         invite: Invite | None = None,
         reopening: ReopenedLink | None = None,
     ) -> None:
-        """Connect the parts of member ``config.name``, and register their handlers. Nothing runs yet.
+        """Wire the components of member ``config.name``, and register their handlers. Nothing runs yet.
 
         ``older_encryption`` are the secrets of encryption keys that were replaced. ``invite`` is the invite with which
         the member joined, if it is no founder. ``reopening`` is the file in the home if the members are reopening a
@@ -211,7 +211,7 @@ class Parts(Replica):
         )
 
     def _list_parts(self) -> None:
-        """List the parts that follow the ledger, and those that answer other members."""
+        """List the background workers, and register the handlers of other members' requests."""
         self.followers: list[Follower[Any]] = [
             self.staff,
             self.deposits.registrations,
@@ -417,7 +417,7 @@ class Parts(Replica):
         self.trade_problem = "" if mount.claim() else mount.problem
         """Why product functions are disabled: their disk was missing at the start. Empty if they are enabled."""
         if self.trade_problem:
-            # The parts need files to start. Nobody uses the parts, and these files are not kept.
+            # The components need files to start. They stay unused, and these files are not kept.
             folder = stand_in
         self.trade = SupplyChain(self.context, folder)
         self.metrics.implants_recalled.set_function(self.trade.implants.count_recalled)
@@ -428,16 +428,16 @@ class Parts(Replica):
             )
 
     async def _refuse_trade(self, _peer: str, _payload: bytes) -> bytes:
-        raise RequestRefusedError("the disk with this member's trade is missing; ask again later")
+        raise RequestRefusedError("the disk with this member's supply chain data is missing; ask again later")
 
     def _foreseen(self) -> StateReader:
-        """Return the state as it will be after the urgent calls that are pending here."""
+        """Return the state as it will be after the urgent transactions that are pending here."""
         urgent = [transaction for transaction in self.mempool.fair(URGENT_CALLS_MAX) if transaction.method.urgent]
         return self.chain.foresee(urgent, max(self.chain.head.header.time_ms + 1, wall_ms()))
 
     @override
     def start(self, nursery: trio.Nursery, new_start_number: Callable[[], bytes]) -> None:
-        """Run every part of the replica, and tasks that ask peers for their status, until the nursery is cancelled."""
+        """Run the replica, the workers, and the tasks that poll peers, until the nursery is cancelled."""
         super().start(nursery, new_start_number)
         nursery.start_soon(self.sustain, self.presences.run)
         nursery.start_soon(self.sustain, self.twins.run)
@@ -469,7 +469,7 @@ class Parts(Replica):
         return self.opened.ledger.validators.seats(self.config.name, self.node_key)
 
     def votes(self) -> bool:
-        """Tell whether this node votes now. Otherwise it only follows."""
+        """Tell whether this node votes now. Otherwise it is non-voting."""
         driver = self.driver
         return self.validates() and driver.halted is None and not self.is_sealed and not driver.is_outside_view
 
@@ -523,5 +523,5 @@ class Parts(Replica):
 
 
 def new_start_number() -> bytes:
-    """Return a new random number. It identifies this start, so that the node ignores answers to an earlier one."""
+    """Return a new nonce that identifies this start, so that the node ignores responses to an earlier one."""
     return randomness.token_bytes(START_NUMBER_BYTES)

@@ -1,0 +1,160 @@
+"""The gauges on which operators set alarms. They are computed each time Prometheus scrapes the node."""
+
+import math
+import shutil
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
+from typing_extensions import override
+
+from node.hospital.member.threads import in_thread
+from node.ledger.contracts.protocol import version_in_force
+from node.runtime.status import NodeStatus
+from node.runtime.wiring import Parts, wall_ms
+
+ROOM_EVERY_S = 15.0
+
+
+@dataclass(frozen=True, slots=True)
+class Figure:
+    """The description and the labels of a gauge."""
+
+    description: str
+    labels: tuple[str, ...] = ()
+
+
+FIGURES = {
+    "info": Figure("The release, and the protocol version in force.", ("release", "protocol", "newest_protocol")),
+    "ready": Figure("1 if the node can do its work, as /readyz says."),
+    "validators_voting": Figure("Validators that this node reaches and that vote."),
+    "validators_needed": Figure("Validators that must vote before anything is committed."),
+    "blocks_behind": Figure("Blocks that other members have and this node does not."),
+    "stalled_seconds": Figure("How long transactions have waited without any block."),
+    "mempool_transactions": Figure("Transactions that wait for a block."),
+    "program_too_old": Figure("1 if this release does not support a scheduled upgrade."),
+    "clock_ahead_seconds": Figure("How far this clock is ahead of the other members' clocks."),
+    "state_unchecked": Figure("Share of the stored state that is not checked yet since the start."),
+    "storage_usable": Figure(
+        "1 if the vault, the store, the data keys, the trade folder and the access log can be used."
+    ),
+    "key_used_elsewhere": Figure("1 if other validators report another machine with this node's key."),
+    "votes_waiting": Figure("Open proposals that wait for this member's vote."),
+    "proposals_about_us": Figure("Open proposals to remove this member, or to replace it or its organisation key."),
+    "backup_age_seconds": Figure("Age of the last backup, or of the home if there is none."),
+    "backup_due": Figure("1 if the last backup is two days or three periods old, or older than the node's keys."),
+    "records_not_backed_up": Figure("Records that this node has accepted since the last backup began."),
+    "backup_failed": Figure("1 if the last backup failed, or lacks records."),
+    "records_missing": Figure("Records that samples, reads or `vault verify` have found missing or damaged."),
+    "files_damaged": Figure("Other files, rows of the store and goods that are missing or damaged, and full disks."),
+    "closed_in_doubt": Figure("1 or more if a loss makes a patient's exclusion deny more records than intended."),
+    "records_refused": Figure("Accepted records that the ledger has refused after their sender had stopped waiting."),
+    "older_programs": Figure("Clients that wrote lately, and cannot verify a proposed or current version."),
+    "enrolments_ending": Figure("Practitioners whose enrolment ends within 30 days."),
+    "mail_waiting": Figure("Messages to patients that the mail server has not accepted yet."),
+    "mail_delay_seconds": Figure("How long the oldest message to a patient has waited."),
+    "source_down": Figure("1 if the hospital's EHR cannot be reached, or refuses the node's login."),
+    "source_delay_seconds": Figure("How long the oldest chart has waited to be copied from the EHR."),
+    "source_problems": Figure("Entries of the EHR that were not ingested, and its messages that were refused."),
+    "provider_down": Figure("1 if the OpenID provider's discovery document or keys cannot be fetched."),
+    "gateway_down": Figure("1 if the settings name a gateway, and none has reported lately."),
+    "certificate_left_seconds": Figure("Time until the first watched certificate expires; +Inf if there is none."),
+    "certificates_unreadable": Figure("Watched certificates whose file or server cannot be read."),
+    "work_pending": Figure(
+        "Unfinished jobs of this background worker. The first scan for them counts as one.", ("follower",)
+    ),
+    "work_delay_seconds": Figure("How long the oldest job has waited since the node started.", ("follower",)),
+    "peer_connected": Figure("1 if this member's node is connected.", ("peer",)),
+    "disk_free_bytes": Figure("Free space on the disk that holds this folder.", ("folder",)),
+}
+"""All gauges, by name without ``caretrace_``."""
+
+
+class VitalSigns(Collector):
+    """Gauges of a running node: readiness, votes, peers, lag, clock, disks, and what is running out."""
+
+    def __init__(self, parts: Parts, node_status: NodeStatus, folders: Mapping[str, Path]) -> None:
+        """Read ``parts`` and ``node_status``; ``run`` measures the free disk space under ``folders``."""
+        self.free_bytes: dict[str, int] = {}
+        """Free bytes of each folder whose disk responds."""
+        self._parts = parts
+        self._node_status = node_status
+        self._folders = folders
+
+    async def run(self) -> None:
+        """Measure the free disk space until cancelled. A disk that hangs must not block the node."""
+        async with trio.open_nursery() as nursery:
+            for name, path in self._folders.items():
+                nursery.start_soon(self._measure, name, path)
+
+    async def _measure(self, name: str, path: Path) -> None:
+        while True:
+            try:
+                self.free_bytes[name] = (await in_thread(shutil.disk_usage, path, reads_only=True)).free
+            except OSError:
+                self.free_bytes.pop(name, None)
+            await trio.sleep(ROOM_EVERY_S)
+
+    @override
+    def collect(self) -> Iterable[GaugeMetricFamily]:
+        """Yield each gauge with its current value."""
+        values = self._single_values()
+        labelled = self._labelled_values()
+        for name, gauge in FIGURES.items():
+            family = GaugeMetricFamily(f"caretrace_{name}", gauge.description, labels=gauge.labels)
+            for labels, value in labelled[name] if gauge.labels else [((), values[name])]:
+                family.add_metric(labels, value)
+            yield family
+
+    def _single_values(self) -> dict[str, float]:
+        parts, node_status, watch = self._parts, self._node_status, self._node_status.login_watch
+        duties = Counter(duty.kind for duty in node_status.duties())
+        return {
+            "ready": not node_status.why_not_ready(),
+            "validators_voting": len(node_status.voters()),
+            "validators_needed": parts.opened.ledger.validators.quorum,
+            "blocks_behind": parts.catch_up.blocks_behind,
+            "stalled_seconds": parts.driver.stalled_s,
+            "mempool_transactions": len(parts.mempool),
+            "program_too_old": node_status.upgrade_notice() != "",
+            "clock_ahead_seconds": (parts.presences.clock_ahead_ms or 0) / 1000,
+            "state_unchecked": parts.opened.ledger.state.unchecked_share,
+            "storage_usable": not node_status.storage_problems(),
+            "key_used_elsewhere": node_status.other_machine() != "",
+            "votes_waiting": duties["vote"],
+            "proposals_about_us": duties["proposal_about_us"],
+            "backup_age_seconds": node_status.duty_watch.backup_age_s(wall_ms()),
+            "backup_due": duties["backup_old"],
+            "records_not_backed_up": node_status.duty_watch.own_backups.unsaved,
+            "backup_failed": duties["backup_failed"] > 0,
+            "records_missing": len(parts.sampling.missing),
+            "files_damaged": len(node_status.duty_watch.home_watch.losses),
+            "closed_in_doubt": duties["closed_in_doubt"],
+            "records_refused": sum(len(each.records) for each in node_status.duty_watch.registrations.refused()),
+            "older_programs": node_status.older_programs() if duties["older_programs"] else 0,
+            "enrolments_ending": node_status.enrolments_ending(),
+            "provider_down": watch.provider_problem != "",
+            "gateway_down": watch.is_gateway_silent,
+            "certificate_left_seconds": min(watch.certificate_ends_s().values(), default=math.inf) - wall_ms() // 1000,
+            "certificates_unreadable": len(watch.unreadable),
+            "mail_waiting": parts.mailer.waiting,
+            "mail_delay_seconds": parts.mailer.delay_s,
+            "source_down": bool(parts.source.ehr.outage),
+            "source_delay_seconds": (source := parts.source.figures()).delay_s,
+            "source_problems": source.problems,
+        }
+
+    def _labelled_values(self) -> dict[str, list[tuple[tuple[str, ...], float]]]:
+        parts = self._parts
+        program, in_force = parts.programs.own, version_in_force(parts.chain.ledger.state)
+        return {
+            "info": [((program.release, str(in_force), str(program.newest_version)), 1)],
+            "work_pending": [((each.name,), each.pending_count()) for each in parts.followers],
+            "work_delay_seconds": [((each.name,), each.delay_s()) for each in parts.followers],
+            "peer_connected": [((peer.name,), peer.connected) for peer in parts.network.statuses()],
+            "disk_free_bytes": [((name,), free) for name, free in self.free_bytes.items()],
+        }
