@@ -1,4 +1,4 @@
-"""A node's home and its settings: the paths of its files, and the content of ``config.toml``.
+"""A node's settings: parses and validates ``config.toml``. ``node.home`` reads the file.
 
 An environment variable can override every setting except ``name``, ``reach``, ``gateway``, ``mail``, ``source``
 and ``log_sources``. Its name is ``CARETRACE_`` and the setting in capitals (``CARETRACE_LOG_LEVEL=debug``). Separate a
@@ -9,9 +9,7 @@ import ipaddress
 import re
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 from urllib.parse import urlsplit
 
 import msgspec
@@ -20,16 +18,8 @@ from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.codes import ROLES
 
-if TYPE_CHECKING:
-    from caretrace.keys.server_certificate import ServerCertificate
-
 ENVIRONMENT_PREFIX = "CARETRACE_"
-CONFIG_BYTES_MAX = 64 * 1024
 REACH_MAX = 256
-# The address of a Unix socket has 108 bytes on Linux, including its final zero byte.
-SOCKET_PATH_BYTES_MAX = 107
-OWN_LOG_FILE = re.compile(r"\A(people|[0-9]{4}-[0-9]{2})\.db\Z")
-"""Matches the files in ``Home.own_log_folder``: that of the patients, and one for each month."""
 _MIB = 1 << 20
 _BUCKET = r"\As3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?\Z"
 _HOST_NAME = re.compile(r"\A[A-Za-z0-9](?:[A-Za-z0-9.-]{0,251}[A-Za-z0-9])?\Z")
@@ -70,7 +60,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
 
 
 class ProgramSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A program of the hospital that adds records or reads trails.
+    """An OAuth service client (a "program" in the settings) that adds records or reads audit trails.
 
     ``keys`` is a file with its public keys: a JWK set, or one key as PEM. ``scopes`` are SMART scopes (``system/*.c``).
     """
@@ -103,8 +93,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     ``token_minutes``, ``scopes``, ``scope`` and ``parameters`` replace its parts, unless they have their default.
 
     With a ``client_id`` at the provider, the gateway serves the pages for staff, and asks for ``scope``. A page locks
-    after ``idle_minutes``. ``offices`` maps the provider's roles to offices. The member's key signs at most
-    ``signatures_per_day`` calls for each office, and for the desk only within ``desk_minutes`` of a login.
+    after ``idle_minutes``. ``offices`` maps the provider's roles to staff roles. The member's key signs at most
+    ``signatures_per_day`` transactions per staff role, and for the desk only within ``desk_minutes`` of a login.
     """
 
     url: Annotated[str, msgspec.Meta(pattern=r"\A(https?://[a-z0-9.:\[\]-]{1,255}(/[A-Za-z0-9._~-]+)*)?\Z")] = ""
@@ -136,7 +126,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
 
 
 class MailSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The SMTP ``server`` (``HOST:PORT``) through which the node tells patients. Off without it.
+    """The SMTP ``server`` (``HOST:PORT``) through which the node notifies patients. Off without it.
 
     ``tls`` is ``starttls``, ``implicit`` (port 465), or ``off`` for a server on this machine. ``ca`` is a file with the
     certificate (PEM) of a private authority. ``password_file`` has mode 0600 and contains the password of ``user``.
@@ -163,17 +153,17 @@ ProtectionPolicy = Literal["closed", "emergency", "open"]
 
 
 class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The EHR at ``fhir``, from which the node copies a patient's file when somebody may read it. Off without it.
+    """The EHR at ``fhir``, from which the node copies a patient's chart when somebody may read it. Off without it.
 
     A ``preset`` has what a vendor requires. ``practice`` is the number of the practice at athenahealth.
     ``export_types`` are the types of a Bulk Data export, if they are not those of the searches.
     With a ``client_id``, the node logs in at ``token_url``, or where the EHR says, and asks for ``scope``. ``ca`` is a
-    file with the certificate (PEM) of a private authority. ``searches`` are types, each with optional parameters. Files
+    file with the certificate (PEM) of a private CA. ``searches`` are types, each with optional parameters. Charts
     are compared again after ``refresh_minutes``, and allergies and medicines at a read after ``fresh_seconds``.
     ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or ``off``. ``mllp_authority`` is the assigning
-    authority of the hospital's numbers. ``mllp_number_types`` are their types. An admission declares a treatment of
+    authority of the hospital's MRNs. ``mllp_number_types`` are their types. An admission declares a treatment of
     ``treatment_days``; none with 0.
-    ``protected_patients`` says what opens the records of patients whom the EHR protects.
+    ``protected_patients`` says what permits access to the records of patients whom the EHR protects.
     """
 
     fhir: _WebAddress = ""
@@ -200,10 +190,10 @@ _SourceName = Annotated[str, msgspec.Meta(pattern=r"\A(?!caretrace\Z)[A-Za-z0-9]
 
 
 class LogSource(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A system of the hospital that reports accesses to its own log, such as its record system.
+    """A system of the hospital that reports events to its access log, such as its EHR.
 
-    ``system`` is the system of patients' numbers that state none; ``Patient`` means the ids of FHIR Patients.
-    ``systems`` replaces the systems that numbers state, such as an HL7 assigning authority. ``zone`` is the time zone
+    ``system`` is the system of MRNs that state none; ``Patient`` means the ids of FHIR Patients.
+    ``systems`` replaces the systems that MRNs state, such as an HL7 assigning authority. ``zone`` is the time zone
     of local times (``Europe/Berlin``), and ``date_order`` says how to read ``01/02/2026``. ``columns`` names the
     columns of a table; a list joins several. ``failed`` are the outcomes in a table that mean a failure. ``encoding``
     is that of files without a byte order mark. ``client`` is the name in the certificate of an ATNA sender. After
@@ -240,20 +230,18 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     open their ledger. ``gateway`` lets hospital software act for people who are logged in at the hospital.
     ``log_sources`` are the systems that report to the hospital's own access log. The node deletes a month of that log
     after ``log_years``.
-    With ``backup_folder``, the node makes a backup every ``backup_minutes``, sealed to the public keys ``backup_to``.
-    It then copies that folder to ``backup_bucket``, if there is one.
-    ``patient_number_system`` is the FHIR system of the patients' numbers that people type. Beside a number of this
-    system, others do not identify a patient. If ``patient_identifier_systems`` names systems, only these and that one
-    ever do. ``register_without_key`` lets the node register patients who have no key.
-    From ``private_from_age`` on, a child's sensitive records are closed to their guardians.
-    ``patient_notice`` is the address of the hospital's privacy notice, to which the patients' pages link.
-    ``loinc_map`` is a file with the LOINC codes of the hospital's own codes, for studies.
-    ``log_names`` is what patients learn about the staff in the hospital's own access log: ``name`` and role, only the
-    ``role``, or nothing (``withheld``). Patients see ``log_names_reason`` if names are not shown.
-    ``watch_certificates`` are files, or addresses with https, whose certificates' ends raise alarms.
-    ``mail`` is the server for messages to patients. ``source`` is the hospital's EHR.
-    ``proxy`` is ``HOST:PORT`` of the HTTP proxy through which the node connects to other members, or ``off``.
-    ``proxy_password_file`` has mode 0600 and contains the password of ``proxy_user``.
+    With ``backup_folder``, the node makes a backup every ``backup_minutes``, encrypted to the public keys
+    ``backup_to``. It then copies that folder to ``backup_bucket``, if there is one. ``patient_number_system`` is the
+    FHIR system of the MRNs that people type. Beside an identifier of this system, others do not identify a patient. If
+    ``patient_identifier_systems`` names systems, only these and that one ever do. ``register_without_key`` lets the
+    node register patients who have no key. From ``private_from_age`` on, a child's sensitive records are closed to
+    their guardians. ``patient_notice`` is the address of the hospital's privacy notice, to which the patients' pages
+    link. ``loinc_map`` is a file with the LOINC codes of the hospital's own codes, for studies. ``log_names`` is what
+    patients learn about the staff in the hospital's own access log: ``name`` and role, only the ``role``, or nothing
+    (``withheld``). Patients see ``log_names_reason`` if names are not shown. ``watch_certificates`` are files, or
+    addresses with https, whose certificates' expiry raises alarms. ``mail`` is the server for messages to patients.
+    ``source`` is the hospital's EHR. ``proxy`` is ``HOST:PORT`` of the HTTP proxy through which the node connects to
+    other members, or ``off``. ``proxy_password_file`` has mode 0600 and contains the password of ``proxy_user``.
     """
 
     name: MemberName
@@ -312,175 +300,6 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return self.advertise or self.listen
 
 
-@dataclass(frozen=True, slots=True)
-class Home:
-    """The folder of one node. Its files have fixed names."""
-
-    path: Path
-
-    @property
-    def config_file(self) -> Path:
-        """The settings."""
-        return self.path / "config.toml"
-
-    @property
-    def card_file(self) -> Path:
-        """The public data that the other founders need: names, addresses, keys."""
-        return self.path / "card.json"
-
-    @property
-    def genesis_file(self) -> Path:
-        """The genesis file of the node's network."""
-        return self.path / "genesis.json"
-
-    @property
-    def key_file(self) -> Path:
-        """The keys that a node holds: ``node``, ``service`` and ``encryption``; never the organisation's."""
-        return self.path / "keys" / "node.key"
-
-    @property
-    def next_key_file(self) -> Path:
-        """New keys for the node. The file only exists until they are appointed."""
-        return self.key_file.with_name("node.next.key")
-
-    @property
-    def appointed_file(self) -> Path:
-        """The keys that the organisation appointed last, if they differ from the founding ones."""
-        return self.key_file.with_name("appointed.json")
-
-    @property
-    def source_key_file(self) -> Path:
-        """The key with which the node logs in at the hospital's EHR."""
-        return self.key_file.with_name("source.pem")
-
-    @property
-    def members_file(self) -> Path:
-        """The members' node keys and addresses. It is in ``keys``, because every release restores that folder."""
-        return self.key_file.with_name("members.json")
-
-    def retired_key_file(self, encryption_key: bytes) -> Path:
-        """Return the file for the secret of a replaced encryption key."""
-        return self.key_file.with_name(f"retired-{encryption_key.hex()[:16]}.key")
-
-    @property
-    def retired_key_files(self) -> list[Path]:
-        """The replaced encryption keys. They still open older data."""
-        return sorted(self.key_file.parent.glob("retired-*.key"))
-
-    @property
-    def invite_file(self) -> Path:
-        """The invite with which this hospital joined, if it is no founder."""
-        return self.path / "network.invite"
-
-    @property
-    def reopening_file(self) -> Path:
-        """The reopening of a stuck ledger that this member's organisation has signed, or is about to sign.
-
-        The node does not vote in the epoch that it ends.
-        """
-        return self.path / "network.recovery"
-
-    @property
-    def addresses_file(self) -> Path:
-        """The announced addresses of nodes that have moved, each signed by its node."""
-        return self.path / "network.addresses"
-
-    @property
-    def staff_folder(self) -> Path:
-        """The members' staff lists that this node knows."""
-        return self.path / "staff"
-
-    @property
-    def key_boxes_file(self) -> Path:
-        """The patients' sealed keys, which only their passkeys and printed sheets open."""
-        return self.path / "key_boxes.db"
-
-    @property
-    def mail_file(self) -> Path:
-        """The sealed e-mail addresses of patients, and their unsent messages."""
-        return self.path / "mail.db"
-
-    @property
-    def databases(self) -> tuple[Path, ...]:
-        """The SQLite files directly in the home. Backups have them in ``keys``."""
-        return self.key_boxes_file, self.mail_file
-
-    @property
-    def is_in_test_network(self) -> bool:
-        """Whether ``caretrace testnet up`` has made this home."""
-        return (self.path.resolve().parent / "testnet.json").exists()
-
-    @property
-    def test_mail_folder(self) -> Path:
-        """Where a node of a test network writes its e-mail, if it has no mail server."""
-        return self.path / "sent_mail"
-
-    @property
-    def logins_folder(self) -> Path:
-        """The keys that the hospital keeps for people who log in there, and the proof of each login."""
-        return self.path / "logins"
-
-    @property
-    def own_log_folder(self) -> Path:
-        """The hospital's own access log, whose seals are on the ledger."""
-        return self.path / "own_log"
-
-    @property
-    def adopted_folder(self) -> Path:
-        """Other members' backups, unpacked, until the node has taken them in as their successor."""
-        return self.path / "adopted"
-
-    @property
-    def run_folder(self) -> Path:
-        """Files that only exist while the node runs: sockets and the pid file."""
-        return self.path / "run"
-
-    @property
-    def pid_file(self) -> Path:
-        """The process id in decimal; the running node holds an exclusive ``flock`` on this file."""
-        return self.run_folder / "node.pid"
-
-    @property
-    def fault_file(self) -> Path:
-        """Python's note about the signal that killed the node. Empty if there was none."""
-        return self.run_folder / "fault.txt"
-
-    @property
-    def ended_by_read_error(self) -> bool:
-        """Whether the kernel ended the last node of this home because it could not read its disk (SIGBUS)."""
-        try:
-            return "Bus error" in self.fault_file.read_text(errors="replace")
-        except FileNotFoundError:
-            return False
-
-    def resolve(self, path: str) -> Path:
-        """Return the absolute path for a path in the settings."""
-        return self.path / path
-
-    def socket(self, config: Config) -> Path:
-        """Return the socket for the operator.
-
-        Raises:
-            ConfigError: the path is too long for a socket.
-        """
-        return self._socket(config.socket, "socket")
-
-    def gateway_socket(self, config: Config) -> Path:
-        """Return the socket for the hospital's gateway.
-
-        Raises:
-            ConfigError: the path is too long for a socket.
-        """
-        return self._socket(config.gateway.socket, "gateway.socket")
-
-    def _socket(self, setting: str, field: str) -> Path:
-        path = self.resolve(setting).absolute()
-        if len(str(path).encode()) > SOCKET_PATH_BYTES_MAX:
-            detail = f"{path} is longer than {SOCKET_PATH_BYTES_MAX} bytes, which no Unix socket may be"
-            raise ConfigError("config.invalid", detail, field)
-        return path
-
-
 _TABLES_DEEP = 2
 _FORMS = {
     "name": "a short name of small letters, digits and hyphens, such as north",
@@ -500,34 +319,16 @@ _FORMS = {
 """What a setting must look like, in place of its regular expression."""
 
 
-def load_config(home: Home, environment: Mapping[str, str]) -> Config:
-    """Read the settings of a home.
-
-    Raises:
-        ConfigError: the file is missing or not TOML, or a setting is unknown or invalid. The message names file and
-            setting.
-    """
-    path = home.config_file
-    try:
-        with path.open("rb") as file:
-            data = file.read(CONFIG_BYTES_MAX + 1)
-    except (FileNotFoundError, NotADirectoryError):
-        raise ConfigError("config.not_found", f"there is no {path}; make a home with: caretrace init") from None
-    if len(data) > CONFIG_BYTES_MAX:
-        raise ConfigError("config.damaged", f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
-    return parse_config(data, environment, str(path))
-
-
 def parse_config(data: bytes, environment: Mapping[str, str], source: str = "config.toml") -> Config:
     """Read settings from TOML; ``source`` names the file in errors.
 
     Raises:
-        ConfigError: as for ``load_config``.
+        ConfigError: it is not TOML, or a setting is unknown or invalid. The message names file and setting.
     """
     try:
         content = tomllib.loads(data.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ConfigError("config.damaged", f"{source} is no TOML: {error}") from None
+        raise ConfigError("config.damaged", f"{source} is not valid TOML: {error}") from None
     _check_places(content, source)
     overrides = _overrides(environment)
     try:
@@ -689,7 +490,7 @@ def _check_source(config: Config, file: str) -> None:
     problems = {
         "patient_number_system": (source.fhir or place)
         and not config.patient_number_system
-        and "the source requires it: the system of the hospital's numbers in the EHR's Patient resources",
+        and "[source] requires it: the identifier system of the hospital's MRNs in the EHR's Patient resources",
         **{
             f"source.{name}": wrong and "use https:// unless it is on this machine" for name, wrong in is_public.items()
         },
@@ -778,26 +579,6 @@ def is_network(text: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def certificate_of(home: Home, config: Config) -> "ServerCertificate | None":
-    """Read the certificate with which the node serves ``http_tcp``; None if it has none.
-
-    Raises:
-        ConfigError: its files cannot be used.
-    """
-    if not config.http_certificate:
-        return None
-    # Imported late: it loads ssl, which most commands do not need.
-    from caretrace.keys.certificates import CertificateError
-    from caretrace.keys.server_certificate import ServerCertificate
-
-    try:
-        return ServerCertificate(
-            home.resolve(config.http_certificate), home.resolve(config.http_key) if config.http_key else None
-        )
-    except CertificateError as error:
-        raise ConfigError("config.invalid", f"http_certificate: {error}", "http_certificate") from None
 
 
 def people_urls(config: Config, port: int) -> tuple[str, ...]:

@@ -12,7 +12,7 @@ from typing_extensions import override
 
 
 class TooLargeError(Exception):
-    """An answer is above its limit."""
+    """A response exceeds its size limit."""
 
 
 class _NoRedirects(HTTPRedirectHandler):
@@ -33,7 +33,7 @@ def tls_context(ca: str) -> ssl.SSLContext:
 def send(
     method: str, url: str, headers: Mapping[str, str], body: bytes | None, tls: ssl.SSLContext | None, timeout_s: float
 ) -> HTTPResponse:
-    """Return the answer of any status. No redirect is followed, and nothing unencrypted goes to a proxy."""
+    """Return the response, whatever its status. No redirect is followed, and nothing unencrypted goes to a proxy."""
     handler = HTTPSHandler(context=tls) if url.startswith("https:") else ProxyHandler({})
     request = Request(url, body, dict(headers), method=method)  # noqa: S310 - settings allow only http and https
     try:
@@ -48,7 +48,7 @@ def pieces_of(answer: HTTPResponse) -> Iterator[bytes]:
     while piece := answer.read1(1 << 20):
         yield piece
     if answer.length:
-        raise ConnectionError("its answer is cut short")
+        raise ConnectionError("its response is truncated")
 
 
 def body_of(answer: HTTPResponse, bytes_max: int, within_s: float) -> bytes:
@@ -59,5 +59,5 @@ def body_of(answer: HTTPResponse, bytes_max: int, within_s: float) -> bytes:
         if len(content) > bytes_max:
             raise TooLargeError(f"more than {bytes_max} bytes")
         if time.monotonic() > deadline:
-            raise TimeoutError(f"its answer takes more than {within_s:g} s")
+            raise TimeoutError(f"its response takes more than {within_s:g} s")
     return bytes(content)

@@ -1,6 +1,6 @@
 """The events that a node counts, in Prometheus' format. The benchmark compares its own figures with them.
 
-Values that are read when Prometheus asks are in ``node/runtime/status.py``.
+Values that are read when Prometheus asks are in ``node/runtime/gauges.py``.
 """
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
@@ -21,15 +21,15 @@ class Metrics:
         self.blocks_committed = counter("blocks_committed", "Blocks committed by this node.")
         self.synced_batches = counter("synced_batches", "LevelDB batches written with a sync.")
         self.vote_syncs = counter("vote_syncs", "Syncs of the vote log.")
-        self.admissions_refused = counter("admissions_refused", "Envelopes that were not taken into the mempool.")
-        self.envelopes_shed = counter("envelopes_shed", "Envelopes from peers dropped because too many were waiting.")
+        self.admissions_refused = counter("admissions_refused", "Transactions that were not admitted to the mempool.")
+        self.envelopes_shed = counter("envelopes_shed", "Peers' transactions dropped because the queue was full.")
         self.transactions_repeated = counter(
             "transactions_repeated",
             "Pending transactions sent to the validators again because no block took them in 5 s.",
         )
         self.proposals_refused = counter("proposals_refused", "Proposals that this node would not vote for.")
         self.bodies_fetched = counter("bodies_fetched", "Transaction bodies fetched from peers for a proposal.")
-        self.blocks_caught_up = counter("blocks_caught_up", "Blocks taken over from peers under their certificate.")
+        self.blocks_caught_up = counter("blocks_caught_up", "Blocks fetched from peers with their certificate.")
         self.sent_bytes = gauge("sent_bytes", "Bytes sent to other members since the start, before encryption.")
         self.view = gauge("view", "The view that this replica is in.")
         self.height = gauge("height", "Height of the newest committed block.")
@@ -47,7 +47,7 @@ class Metrics:
         )
         self.commit_seconds = Histogram(
             "caretrace_commit_seconds",
-            "Time to write one block down.",
+            "Time to write one block to disk.",
             registry=self.registry,
             buckets=(0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5),
         )

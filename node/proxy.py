@@ -1,6 +1,6 @@
 """The HTTP proxy through which a node connects to other members (RFC 9110, CONNECT; RFC 7617, Basic).
 
-This module writes the request and reads the answer. The node and ``caretrace doctor`` bring their own sockets.
+This module writes the request and reads the response. The node and ``caretrace doctor`` bring their own sockets.
 """
 
 import re
@@ -72,7 +72,7 @@ def proxy_of(home: Home, config: Config) -> Proxy | None:
 
 
 class Tunnel:
-    """One CONNECT: send ``request``, and pass each byte of the answer to ``feed`` until the tunnel ``is_open``."""
+    """One CONNECT: send ``request``, and pass each byte of the response to ``feed`` until the tunnel ``is_open``."""
 
     def __init__(self, host: str, port: int, login: str) -> None:
         """Ask for a member's host and port. The proxy looks the name up.
@@ -90,7 +90,7 @@ class Tunnel:
         self.is_open = False
 
     def feed(self, byte: bytes) -> None:
-        """Take the next byte of the answer, or none if the connection has ended.
+        """Take the next byte of the response, or none if the connection has ended.
 
         Raises:
             ProxyError: the proxy refuses, or is no HTTP proxy.
