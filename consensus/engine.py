@@ -115,7 +115,7 @@ class Leaving:
 class Confirm:
     """Ask up to which height a read must wait to see everything committed before now.
 
-    ``number`` is 16 bytes that were never used before.
+    ``number`` is a nonce of 16 bytes.
     """
 
     number: bytes
@@ -267,7 +267,7 @@ class ViewLeft:
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """The read with this number may be served once this height is committed here.
+    """The read with this nonce may be served once this height is committed here.
 
     Without a majority this effect never comes. Only Raft can confirm reads, because it assumes that no member lies.
     """
@@ -334,7 +334,7 @@ class Engine(Protocol):
     def start(self, now_ms: int, on_disk: OnDisk, start_number: bytes) -> tuple[Effect, ...]:
         """Continue from what was found on disk. Called once, before any step.
 
-        ``start_number`` is 16 fresh random bytes. They tell answers to this start from answers to an earlier one.
+        ``start_number`` is a nonce of 16 bytes. It tells responses to this start from responses to an earlier one.
         """
 
     def step(self, now_ms: int, event: Event) -> tuple[Effect, ...]:

@@ -222,7 +222,7 @@ class ReplicaState(Generic[SlotT]):
     Attributes:
         view: the view (in Raft: the term) that this replica is bound to.
         entered: whether the primary is known to lead this view.
-        start_number, answers: the number of this start, and the members that have answered it.
+        start_number, answers: the nonce of this start, and the members that have answered it.
         started, halted: whether the start is finished, and whether this replica must not vote any more.
         proposals: the newest proposal of each primary with its digest, for the heights that are kept.
         votes: our own votes above the head, by (is COMMIT, view, height).
@@ -476,7 +476,7 @@ def deliver_decided(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None
     if slot.executed is None or slot.executed[0] != certificate.digest:
         return None
     if slot.executed[1] != certificate.result:
-        state.halt(f"executing block {certificate.height} gave another result here than a quorum of members got")
+        state.halt(f"executing block {certificate.height} gave another result here than the one a quorum has certified")
         return None
     state.effects.append(Deliver(block.header, block.leaves, certificate, slot.commit_token))
     return certificate, None if slot.adopted_ms is None else state.now_ms - slot.adopted_ms
@@ -496,7 +496,7 @@ def read_vote_log(state: ReplicaState[SlotT], on_disk: OnDisk, form: Form[Record
     if on_disk.log_height > on_disk.header.height:
         state.halt(
             f"the ledger was set back to block {on_disk.header.height}, but the vote log knows of block "
-            f"{on_disk.log_height}. This node only follows until it has caught up to that block. Then it votes again"
+            f"{on_disk.log_height}. This node is non-voting until it reaches that block. Then it votes again"
         )
         return None
     try:

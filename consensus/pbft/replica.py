@@ -332,7 +332,7 @@ def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
         return
     if refusal is None:
         block.checked = True
-        # Attack: a liar sends false bodies to replicas that have the real ones, so that these pass the false ones on.
+        # Attack: a faulty member sends false bodies to replicas that have the real ones, which would pass them on.
         block.bodies = b""
     elif block is slot.block and (asked.certified or not _is_certified(state, block)):
         block.refused = True
@@ -419,7 +419,7 @@ VIEW_MS_MIN = 10_000
 
 
 def leave(state: State, view: int, reason: str) -> None:
-    """Leave the current view and ask for a later one. The VIEW-CHANGE brings what was prepared."""
+    """Leave the current view and ask for a later one. The VIEW-CHANGE carries the prepared certificate."""
     assert state.may_vote, "a VIEW-CHANGE is a promise"
     assert view > state.view, "views only grow"
     state.view, state.entered, state.new_view = view, False, None
@@ -573,14 +573,14 @@ def _is_known(state: State, signed: SignedChange) -> bool:
 
 
 def review_changes(state: State) -> None:
-    """Look at the changes that we hold: follow others to a later view, wait for it, or open it as its primary."""
+    """Check the VIEW-CHANGEs we hold: follow others to a later view, wait for it, or open it as its primary."""
     if not state.review_due or not state.may_vote:
         return
     state.review_due = False
     ahead = sorted(_views(state, at_least=state.view + 1), reverse=True)
     if len(ahead) > state.members.faults_tolerated:
         # Of f + 1 members one is honest and had a good reason to leave. We go to the highest view that f + 1 of them
-        # have reached. Attack: a single liar names a huge view.
+        # have reached. Attack: a single Byzantine member names a huge view.
         leave(state, ahead[state.members.faults_tolerated], "enough other members have left")
     if state.entered:
         return
@@ -593,8 +593,8 @@ def join_lone_member(state: State) -> None:
     """Go to the next view if a member waits there. Called before each STATUS.
 
     That member cannot come back, because its VIEW-CHANGE binds it. It timed out too early, or its clock was wrong.
-    Attack: a liar asks for one view after the other. So each view lasts ``VIEW_MS_MIN``, and first commits a block if
-    one is due.
+    Attack: a Byzantine member asks for one view after the other. So each view lasts ``VIEW_MS_MIN``, and first commits
+    a block if one is due.
     """
     if not (state.entered and state.may_vote and state.is_awaited) or state.now_ms < state.stays_until_ms:
         return
@@ -645,9 +645,9 @@ def ask_if_ahead(state: State, position: int, view: int, height: int) -> None:
 
 
 # --- What a new view may propose, and whether it is valid -------------------------------------------------------------
-# ``select`` computes what a new view may propose from the changes of a quorum. The certificate of the highest view
-# wins. If a block was committed in an earlier view, any quorum of changes contains an honest member that has prepared
-# it in that view or a later one, or has committed it, and that says so.
+# ``select_reproposal`` computes what a new view may propose from the VIEW-CHANGEs of a quorum. The certificate of the
+# highest view wins. If a block was committed in an earlier view, any quorum of changes contains an honest member that
+# has prepared it in that view or a later one, or has committed it, and that says so.
 
 
 def select(changes: Iterable[SignedChange]) -> tuple[int, Prepared | None]:
@@ -669,17 +669,17 @@ def selected_digest(prepared: Prepared | None) -> bytes:
 
 
 def change_objection(members: Membership, signed: SignedChange) -> str | None:
-    """Return what is wrong with a change, or None. Checks its signature and both certificates."""
+    """Return what is wrong with a VIEW-CHANGE, or None. Checks its signature and both certificates."""
     change = signed.change
     if change.epoch != members.epoch or change.view == 0:
-        return "a change into no view of this epoch"
+        return "a VIEW-CHANGE into no view of this epoch"
     if not members.has_signed(change.signer, signed):
-        return "a change with a bad signature"
+        return "a VIEW-CHANGE with a bad signature"
     certificate = change.certificate
     if members.certified_height(certificate) != change.height:
-        return "a change without the certificate of its height"
+        return "a VIEW-CHANGE without the certificate of its height"
     if certificate is not None and not members.is_certificate(certificate, VoteType.COMMIT):
-        return "a change with a bad commit certificate"
+        return "a VIEW-CHANGE with a bad commit certificate"
     return None if change.prepared is None else _prepared_objection(members, signed, change.prepared)
 
 
@@ -687,11 +687,11 @@ def _prepared_objection(members: Membership, signed: SignedChange, prepared: Pre
     certificate, header = prepared.certificate, prepared.header
     change = signed.change
     if certificate.height != change.height + 1 or certificate.view >= change.view:
-        return "a change with a prepared certificate of another height or of no earlier view"
+        return "a VIEW-CHANGE with a prepared certificate of another height or of no earlier view"
     if header.height != certificate.height or header.digest() != certificate.digest:
-        return "a change with a header that its prepared certificate does not name"
+        return "a VIEW-CHANGE with a header that its prepared certificate does not name"
     if not members.is_certificate(certificate, VoteType.PREPARE):
-        return "a change with a bad prepared certificate"
+        return "a VIEW-CHANGE with a bad prepared certificate"
     return None
 
 
@@ -717,14 +717,15 @@ def new_view_objection(members: Membership, new_view: NewView, is_known: Callabl
 
 # --- Complaints -------------------------------------------------------------------------------------------------------
 # Complaints are against a primary that proposes blocks but leaves out certain transactions, which the block timer
-# cannot notice. Complaints of f members change nothing, so neither f liars nor one faulty host can end a view. Of f + 1
-# members that complain at least one is honest, so everyone who receives their complaints leaves the view.
+# cannot notice. Complaints of f members change nothing, so neither f Byzantine members nor one faulty host can end a
+# view. Of f + 1 members that complain at least one is honest, so everyone who receives their complaints leaves the
+# view.
 #
 # Complaints also skip the turn of a validator that is down. Otherwise each of its turns would cost a timeout.
 
 
 def note_absent(state: State, digest: bytes) -> None:
-    """Note the validators whose votes have not arrived for the block that is being committed."""
+    """Record the validators whose votes have not arrived for the block that is being committed."""
     voters = state.ballots.voters(digest)
     for position in range(len(state.members.names)):
         if position not in voters:

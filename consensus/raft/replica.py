@@ -134,7 +134,7 @@ class Raft(Replica[State]):
             case Confirm(number):
                 start_read(state, number)
             case _:
-                pass  # Neglected: under Raft nobody lies, so the leader leaves nothing out.
+                pass  # TransactionsCensored: under Raft nobody lies, so the leader leaves nothing out.
 
     @override
     def _apply_rules(self) -> None:
@@ -388,7 +388,7 @@ def transfer_leadership(state: State) -> None:
 def start_read(state: State, number: bytes) -> None:
     """Ask everybody how far they have voted.
 
-    ``number`` was never used before, so late answers to other reads do not count.
+    ``number`` is a nonce, so late responses to other reads do not count.
     """
     if state.members.position is None:
         return
@@ -410,7 +410,7 @@ def on_read(state: State, position: int, message: Read) -> None:
 
 
 def on_read_answer(state: State, position: int, message: ReadAnswer) -> None:
-    """Count an answer."""
+    """Count a response towards the majority that confirms a read."""
     if message.number in state.reads:
         answered, height = state.reads[message.number]
         state.reads[message.number] = ({*answered, position}, max(height, message.height))

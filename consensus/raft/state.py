@@ -52,7 +52,7 @@ class Status(Value, frozen=True, tag=5, kw_only=True):
 
 
 class Answer(Value, frozen=True, tag=7):
-    """The newest vote that the sender holds of the receiver's key, and its term. ``start`` is copied from HELLO."""
+    """The ANSWER to a HELLO, whose nonce is ``start``: the receiver's newest vote known here, and the sender's term."""
 
     start: Bytes16
     vote: Vote | None
@@ -74,7 +74,7 @@ class Read(Value, frozen=True, tag=9):
 
 
 class ReadAnswer(Value, frozen=True, tag=10):
-    """The height up to which the sender has committed or voted, for the READ with this number."""
+    """The height up to which the sender has committed or voted, for the READ with the nonce ``number``."""
 
     epoch: Uint
     number: Bytes16
