@@ -4,8 +4,9 @@ Where to find what:
 
 * ``ledger``: opens a ledger, commits a block in one batch, and reads blocks, receipts and trails. Read this first.
 * ``database``: the areas of LevelDB. ``blocks`` and ``state`` read and write them.
-* ``snapshot``: sends and receives the state in parts, and then the older blocks.
+* ``snapshot``: sends and receives the state in chunks, and then the older blocks.
 * ``integrity``: verifies all of a ledger.
-* ``vote_log``, ``accepted_log``: the votes and the calls that a node must not forget. ``files``: where all files are.
+* ``vote_log``, ``accepted_log``: write-ahead logs of votes and of pending transactions.
+* ``files``: the paths in the data folder, and crash-safe ways to create and replace them.
 * ``sqlite``: opens the files in which a node keeps data that is not on the ledger.
 """

@@ -1,7 +1,7 @@
-"""The calls that a node has accepted from its own clients and that are not committed yet. They survive a restart.
+"""A write-ahead log of the pending transactions that a node has accepted from its own clients.
 
-Calls are appended to one file. A committed call is only forgotten in memory: if it comes back after a restart, the
-ledger shows that it is done. The file is emptied when no call is left, and rewritten when it has grown large.
+Transactions are appended to one file. A committed one is only forgotten in memory: if it comes back after a restart,
+the ledger shows that it is done. The file is emptied when none is left, and rewritten when it has grown large.
 
 | frame | bytes | |
 |---|---|---|
@@ -11,7 +11,7 @@ ledger shows that it is done. The file is emptied when no call is left, and rewr
 | id | 32 | of the transaction |
 | envelope | length | |
 
-A frame that is torn or damaged is skipped, and the others are kept. The caller must check the calls again.
+A frame that is torn or damaged is skipped, and the others are kept. The caller must check the transactions again.
 """
 
 import errno
@@ -32,7 +32,7 @@ _HEAD_BYTES = 8 + _COVERED.size
 
 
 class AcceptedLog:
-    """The calls in memory and their file, for one process and one thread.
+    """The pending transactions in memory and their file, for one process and one thread.
 
     Attributes:
         calls: the envelopes by transaction id, in the order in which they were accepted. Only for reading.
@@ -51,7 +51,7 @@ class AcceptedLog:
         self.calls = dict(frames)
         self.skipped_bytes = len(data) - sum(_HEAD_BYTES + len(envelope) for _, envelope in frames)
         self._size_bytes = self._rewritten_bytes = len(data)
-        # Whether calls can be appended: the file exists for certain, and holds no torn frame and no withdrawn call.
+        # Whether appending is safe: the file exists for certain, and holds no torn frame and no withdrawn transaction.
         self._is_sound = False
         self._is_synced = True
 
@@ -67,21 +67,21 @@ class AcceptedLog:
             self._write(_encode(new), sync=sync)
 
     def forget(self, tx_ids: Iterable[bytes]) -> None:
-        """Forget calls that are committed. They may come back after a restart."""
+        """Forget transactions that are committed. They may come back after a restart."""
         for tx_id in tx_ids:
             self.calls.pop(tx_id, None)
 
     def withdraw(self, tx_ids: Iterable[bytes]) -> None:
-        """Forget calls that were given up. After the next ``tidy`` they cannot come back."""
+        """Forget transactions that were dropped. After the next ``tidy`` they cannot come back."""
         for tx_id in tx_ids:
             if self.calls.pop(tx_id, None) is not None:
                 self._is_sound = False
 
     def tidy(self) -> None:
-        """Sync the calls that are left, and free the space of the others.
+        """Sync the remaining transactions, and free the space of the others.
 
         Raises:
-            DiskFullError, DiskFailedError: the disk does not take it.
+            DiskFullError, DiskFailedError: the write failed.
         """
         if self._size_bytes > max(REWRITE_BYTES_MIN, 2 * self._rewritten_bytes):
             self._is_sound = False

@@ -260,7 +260,7 @@ class Indexes:
         return self._reader.get(TX_INDEX + tx_id) is not None
 
     def is_replay(self, tx_id: bytes, minute: int, head_minute: int) -> bool:
-        """Tell the same about a transaction that expires in this minute. For a new one, memory usually answers.
+        """Tell whether a transaction that expires in this minute was committed. New ones rarely need the disk.
 
         A search for a missing key is expensive in LevelDB: it visits each level, and causes earlier compactions.
         So its cost would grow with the history. Call this from the thread that commits.
@@ -284,7 +284,7 @@ class Indexes:
         if place is None:
             return None
         if len(place) not in (8, 12):
-            raise DatabaseCorruptError(AREAS[TX_INDEX], "an entry has another length")
+            raise DatabaseCorruptError(AREAS[TX_INDEX], "an entry has the wrong length")
         return int.from_bytes(place[:8], "big"), int.from_bytes(place[8:], "big") if place[8:] else None
 
     def expired_seen(self, before_minute: int, limit: int) -> tuple[tuple[int, int], ...]:
@@ -315,7 +315,7 @@ class Indexes:
     def trail_marks(
         self, subject: bytes, start: Place, stop: Place, *, is_newest_first: bool = False
     ) -> Iterator[tuple[Place, bytes]]:
-        """Yield the places of a subject's trail from ``start`` to below ``stop``, each with its mark or nothing."""
+        """Yield the positions of a subject's trail from ``start`` to below ``stop``, each with its mark or nothing."""
         bounds = (trail_key(subject, place)[1:] for place in (start, stop))
         for key, mark in self._reader.scan(TRAIL, *bounds, reverse=is_newest_first):
             yield (int.from_bytes(key[33:41], "big"), int.from_bytes(key[41:], "big")), mark

@@ -76,7 +76,7 @@ class DatabaseError(Exception):
 
 
 class DatabaseCorruptError(DatabaseError):
-    """Stored data is damaged. The node sets the folder aside and fetches the blocks again.
+    """Stored data is damaged. The node quarantines the folder and fetches the blocks again.
 
     Attributes:
         area: the damaged area, as named in the table of this module, or ``database files``.
@@ -168,7 +168,7 @@ class ReadsInProgress:
             raise DatabaseError("the database is closed")
 
     def __exit__(self, *_: object) -> None:
-        """Note the end of a read."""
+        """Record the end of a read."""
         self._inside.pop()
         if self._is_closed and not self._inside:
             self._have_ended.set()
@@ -349,9 +349,9 @@ class Database(Reader):
 def stage_all(
     batch: Any, area: bytes, groups: Sequence[Mapping[bytes, bytes | None]], endings: Sequence[bytes] = (b"",)
 ) -> None:
-    """Add dictionaries of entries to a batch, each with an ending for its keys. None deletes an entry.
+    """Add dictionaries of entries to a batch, each with a suffix for its keys. None deletes an entry.
 
-    The compiled part roughly sorts the keys, because LevelDB then inserts them faster.
+    The C extension roughly sorts the keys, because LevelDB then inserts them faster.
     """
     if list_tree.IS_COMPILED:
         compiled.stage_all(batch.put, batch.delete, area, tuple(groups), tuple(endings))

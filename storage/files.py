@@ -6,9 +6,9 @@
 | ``ledger.created`` | a ledger was created here; if the folder is missing, it was lost |
 | ``ledger.before`` | the ledger that a snapshot has replaced, kept until its history is stored again |
 | ``votes-<key>.log`` | the vote log of a node key (``storage.vote_log``) |
-| ``votes-<key>.lost`` | the promises of this key are no longer known here |
-| ``accepted.log`` | the calls that were accepted here and are not committed yet (``storage.accepted_log``) |
-| ``arriving`` | a state that is being fetched (``storage.snapshot``), not yet a ledger |
+| ``votes-<key>.lost`` | the vote log of this key was lost |
+| ``accepted.log`` | the transactions that were accepted here and are not committed yet (``storage.accepted_log``) |
+| ``arriving`` | a state snapshot that is being fetched (``storage.snapshot``), not yet a ledger |
 | ``quarantine/<name>/`` | a damaged ledger, unchanged; ``why``; and the name of its vote log, ``votes`` |
 
 The program never repairs a ledger and never removes one from quarantine, because a damaged ledger is evidence. After a
@@ -23,7 +23,7 @@ from pathlib import Path
 QUARANTINES_MAX = 4
 """If a disk damages one ledger after another, fetching a new one does not help.
 
-The node then stops, and its operator has to look.
+The node then stops, and its operator must check the disk.
 """
 
 _WHY, _VOTES = "why", "votes"
@@ -61,13 +61,13 @@ def votes_file(data: Path, node_key: bytes) -> Path:
 
 
 def note_lost_votes(data: Path, node_key: bytes, why: str) -> None:
-    """Record durably that the promises of a key are unknown. No vote log is created for this key again."""
+    """Record durably that a key's earlier votes are unknown. No vote log is created for this key again."""
     make_folder(data)
     _write(_lost_marker(data, node_key), why)
 
 
 def are_votes_lost(data: Path, node_key: bytes) -> bool:
-    """Tell whether the promises of a key are recorded as unknown."""
+    """Tell whether a key's earlier votes are recorded as unknown."""
     return _lost_marker(data, node_key).exists()
 
 
@@ -76,7 +76,7 @@ def _lost_marker(data: Path, node_key: bytes) -> Path:
 
 
 def accepted_file(ledger: Path) -> Path:
-    """Return the path of the accepted calls. They stay when the ledger is replaced."""
+    """Return the path of the log of accepted transactions. It stays when the ledger is replaced."""
     return ledger.with_name("accepted.log")
 
 
@@ -116,7 +116,7 @@ def quarantined(ledger: Path) -> tuple[QuarantinedLedger, ...]:
 
 
 def replace_ledger(ledger: Path) -> None:
-    """Replace the ledger by the state that has arrived. The old one is kept until its history is stored again."""
+    """Replace the ledger by the fetched snapshot. The old one is kept until its history is stored again."""
     before = ledger.with_name(ledger.name + ".before")
     if ledger.exists() and before.exists():
         # This ledger began with a snapshot too. Its blocks are fetched again; the kept ledger has older ones.

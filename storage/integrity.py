@@ -341,11 +341,11 @@ def _check_place(header: Header, genesis: Genesis, replay: Ledger) -> None:
 
 def _check_execution(executed: ExecutionResult, head: Head, outcomes: tuple[bytes, ...]) -> None:
     if executed.outcomes != outcomes:
-        raise DatabaseCorruptError(AREAS[OUTCOMES], "executing the block again gives others", head.height)
+        raise DatabaseCorruptError(AREAS[OUTCOMES], "executing the block again gives different outcomes", head.height)
     if executed.prepared.root != head.result.state_root:
-        raise DatabaseCorruptError(AREAS[STATE], "executing the block again gives another", head.height)
+        raise DatabaseCorruptError(AREAS[STATE], "executing the block again gives a different state", head.height)
     if executed.result != head.result:
-        raise DatabaseCorruptError(AREAS[RESULT], "executing the block again gives another", head.height)
+        raise DatabaseCorruptError(AREAS[RESULT], "executing the block again gives a different result", head.height)
 
 
 def _compare(checked: Reader, replayed: Reader, head_height: int) -> None:
@@ -454,7 +454,7 @@ class PartialVerification:
         """
         head = load_certified(self._blocks, self._epochs, height)
         if self._epochs.named_by(height).digest() != head.result.next_validators_hash:
-            raise DatabaseCorruptError(AREAS[EPOCH], "the newest set is not the one that the head hands over to")
+            raise DatabaseCorruptError(AREAS[EPOCH], "the newest validator set differs from the one in the head")
         load_history(self._reader, head)
         state = load_state(self._reader, self._genesis, head)
         if any(state.get(TRAIL_HEADS.key(patient)) != encode(reached) for patient, reached in self._heads.items()):
@@ -465,7 +465,7 @@ class PartialVerification:
             minute, block = int.from_bytes(key[1:9], "big"), int.from_bytes(key[9:], "big")
             ids = [stored[at : at + ID_BYTES] for at in range(0, len(stored), ID_BYTES)]
             if state.get(seen_key(minute, block)) != seen_digest(ids):
-                raise DatabaseCorruptError(AREAS[SEEN], "a list is not what the state names", block)
+                raise DatabaseCorruptError(AREAS[SEEN], "a list does not match its digest in the state", block)
             listed.update(ids if block < self._from_height else ())
             list_count += 1
         counted = state.get(SEEN_LIST_COUNT.key())
@@ -479,7 +479,7 @@ class PartialVerification:
         for key, place in self._reader.scan(TX_INDEX):
             is_below = int.from_bytes(place[:8], "big") < self._from_height
             if len(place) != (8 if is_below else 12):
-                raise DatabaseCorruptError(AREAS[TX_INDEX], "an entry has another length")
+                raise DatabaseCorruptError(AREAS[TX_INDEX], "an entry has the wrong length")
             here += not is_below
             listed.discard(key[1:] if is_below else b"")
         if here != self._tx_count or listed:

@@ -329,7 +329,7 @@ class Ledger:
         """Check that all blocks from a height on are stored, so that a search in them is complete.
 
         Raises:
-            HistoryError: some are missing. The ledger notes this, so that they are fetched sooner.
+            HistoryError: some are missing. The ledger records this, so that they are fetched sooner.
         """
         if 0 < height < self.history_from:
             self.is_history_missed = True
@@ -344,7 +344,10 @@ class Ledger:
         return self._indexes.contains(tx_id)
 
     def is_replay(self, tx_id: bytes, not_after_s: int) -> bool:
-        """Tell the same about a transaction whose expiry is known, faster. Call this from the thread that commits."""
+        """Tell whether a transaction with this expiry was committed, faster than ``contains``.
+
+        Call this from the thread that commits.
+        """
         return self._indexes.is_replay(tx_id, not_after_s // 60, self.head.header.time_ms // 60_000)
 
     def locate(self, tx_id: bytes) -> tuple[int, int] | None:
@@ -379,7 +382,7 @@ class Ledger:
     def trail_marks(
         self, patient: bytes, start: Place, stop: Place, *, is_newest_first: bool = False
     ) -> Iterator[tuple[Place, bytes]]:
-        """Yield the stored places of a trail from ``start`` to below ``stop``, each with its mark or nothing."""
+        """Yield the stored positions of a trail from ``start`` to below ``stop``, each with its mark or nothing."""
         return self._indexes.trail_marks(patient, start, stop, is_newest_first=is_newest_first)
 
     def transactions_matching(self, hex_digits: str, limit: int) -> tuple[bytes, ...]:
@@ -551,7 +554,7 @@ def _load_head(reader: Reader, genesis: Genesis) -> tuple[Head, Epochs]:
     blocks, height, epochs = Blocks(reader), head_height(reader), load_epochs(reader, genesis)
     head = load_certified(blocks, epochs, height)
     if epochs.named_by(height).digest() != head.result.next_validators_hash:
-        raise DatabaseCorruptError(AREAS[EPOCH], "the newest set is not the one that the head hands over to")
+        raise DatabaseCorruptError(AREAS[EPOCH], "the newest validator set differs from the one in the head")
     above = head.header
     lowest = load_history_from(reader)
     if lowest > height + 1:
@@ -629,7 +632,7 @@ def load_state(reader: Reader, genesis: Genesis, head: Head) -> State:
 
 
 def open_state(database: Database, genesis: Genesis, head: Head) -> State:
-    """Continue with the kept hashes of the state if the head's certificate covers them. Otherwise read the whole state.
+    """Continue with the saved bucket hashes if the head's certificate covers them. Otherwise read the whole state.
 
     Raises:
         DatabaseCorruptError: an entry is damaged, or the roots differ.

@@ -1,8 +1,10 @@
-"""A snapshot: the state at one height, sent in parts to a node that has none of it (docs/spec/snapshot.md).
+"""A snapshot: the state at one height, sent in chunks to a node that has none of it (docs/spec/snapshot.md).
 
-The *foundation* is certified. It contains the header, the result, the history below, and the hash of every part under
-the state's root. Each part is verified by its hash. Each list of seen ids is verified by the state.
-The blocks below the snapshot are added later.
+The manifest is certified. It contains the header, the result, the history below, and the hash of every chunk under the
+state's root. Each chunk is verified by its hash. Each list of seen ids is verified by the state. The blocks below the
+snapshot are added later.
+
+The specification, the fields and ``caretrace.merkle`` call the manifest a *foundation*, and a chunk a *part*.
 """
 
 import shutil
@@ -74,7 +76,7 @@ from storage.ledger import VOTES, Ledger, LedgerError, check_network, genesis_ro
 
 PARTS_MAX = 4096
 VALUE_BYTES_MAX = 1 << 20
-# A node must hold a whole part in memory before it can verify it. So no peer may send more than this.
+# A node must hold a whole chunk in memory before it can verify it. So no peer may send more than this.
 PART_BYTES_MAX = 64 << 20
 SEEN_BYTES_MAX = 1 << 20
 # A link takes about 240 bytes per validator. This is enough for more than a thousand links of ten members.
@@ -91,9 +93,9 @@ class SnapshotError(Exception):
 
 
 class Foundation(Value, frozen=True):
-    """The certified data that all parts of a snapshot are verified with.
+    """The certified data that all chunks of a snapshot are verified with.
 
-    ``peaks`` belong to the history below, and ``parts`` contains the hashes of all parts, in order. ``epochs`` is the
+    ``peaks`` belong to the history below, and ``parts`` contains the hashes of all chunks, in order. ``epochs`` is the
     chain of epochs from genesis to the validators of the next height, as a file (docs/spec/epochs.md).
     """
 
@@ -105,7 +107,7 @@ class Foundation(Value, frozen=True):
     epochs: Annotated[bytes, msgspec.Meta(max_length=_EPOCHS_BYTES_MAX)]
 
     def part_hash(self, part: int) -> bytes:
-        """Return the expected hash of a part."""
+        """Return the expected hash of a chunk."""
         return self.parts[part * HASH_BYTES : (part + 1) * HASH_BYTES]
 
 
@@ -124,7 +126,7 @@ FOUNDATION: Form[Foundation] = Form(Foundation, _FOUNDATION_BYTES_MAX)
 
 
 def check_foundation(foundation: Foundation, genesis: Genesis) -> Epochs:
-    """Verify a foundation by its certificate. Return the chain of epochs, verified from genesis on.
+    """Verify a manifest by its certificate. Return the chain of epochs, verified from genesis on.
 
     Raises:
         SnapshotError: names the wrong part.
@@ -144,9 +146,9 @@ def check_foundation(foundation: Foundation, genesis: Genesis) -> Epochs:
     if Frontier(header.height, foundation.peaks).root() != header.history_root:
         raise SnapshotError("the history is not what the header covers")
     if len(foundation.parts) != part_count(genesis.body.tree_depth) * HASH_BYTES:
-        raise SnapshotError("the number of parts is wrong for this network")
+        raise SnapshotError("the number of chunks is wrong for this network")
     if root_of_parts(foundation.parts) != result.state_root:
-        raise SnapshotError("the parts are not those of the certified state")
+        raise SnapshotError("the chunks are not those of the certified state")
     return epochs
 
 
@@ -176,11 +178,11 @@ class HeldSnapshot:
         self._digits = part_digits(depth)
 
     def part(self, part: int) -> Part:
-        """Read one part."""
+        """Read one chunk."""
         return tuple(self.entries(part))
 
     def entries(self, part: int, behind: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield the entries of a part in order. If ``behind`` is given, start after that key hash.
+        """Yield the entries of a chunk in order. If ``behind`` is given, start after that key hash.
 
         Raises:
             DatabaseCorruptError: an entry is damaged.
@@ -198,7 +200,7 @@ class HeldSnapshot:
 
 
 def _part_bounds(part: int, digits: int) -> tuple[bytes, bytes | None]:
-    """Return the beginning of the first key hash of a part and of the first one after it."""
+    """Return the beginning of the first key hash of a chunk and of the first one after it."""
     shift = 24 - 4 * digits
     after = (part + 1) << shift
     return (part << shift).to_bytes(3, "big"), after.to_bytes(3, "big") if after < 1 << 24 else None
@@ -215,8 +217,8 @@ _decode_count = msgspec.msgpack.Decoder(int).decode
 class Arriving:
     """Collects the state of a snapshot in its own folder, which becomes a ledger with the last batch.
 
-    Every part is verified with the certified foundation before it is written. After an interruption, the fetch
-    continues: parts with an unchanged hash are kept, even if the foundation is newer.
+    Every chunk is verified against the certified manifest before it is written. After an interruption, the fetch
+    continues: chunks with an unchanged hash are kept, even if the manifest is newer.
     """
 
     def __init__(self, database: Database, depth: int) -> None:
@@ -253,7 +255,7 @@ class Arriving:
         self._database.close()
 
     def begin(self, foundation: Foundation) -> None:
-        """Use a verified foundation. Keep the parts that are unchanged, and delete the others."""
+        """Use a verified manifest. Keep the chunks that are unchanged, and delete the others."""
         batch = self._database.batch()
         if foundation != self.foundation:
             for part in [part for part, held in self._held.items() if held != foundation.part_hash(part)]:
@@ -264,7 +266,7 @@ class Arriving:
         self.foundation = foundation
 
     def _delete_part(self, part: int) -> None:
-        """Delete a part in a batch of its own, because the keys of a large state do not fit in memory."""
+        """Delete a chunk in a batch of its own, because the keys of a large state do not fit in memory."""
         batch = self._database.batch(sync=False)
         for key, _ in self._database.scan(STATE, *_part_bounds(part, part_digits(self._depth))):
             batch.delete(key)
@@ -274,17 +276,17 @@ class Arriving:
 
     @property
     def missing(self) -> list[int]:
-        """The parts that are still missing. Parts without entries are never sent."""
+        """The chunks that are still missing. Empty chunks are never sent."""
         foundation = self._foundation()
         empty = part_root({}, self._depth)
         count = part_count(self._depth)
         return [part for part in range(count) if part not in self._held and foundation.part_hash(part) != empty]
 
     def add_parts(self, parts: Mapping[int, Part]) -> None:
-        """Verify parts by their hashes and write them.
+        """Verify chunks by their hashes and write them.
 
         Raises:
-            SnapshotError: a part does not match the foundation. Nothing was written.
+            SnapshotError: a chunk does not match the manifest. Nothing was written.
         """
         foundation, batch = self._foundation(), self._database.batch()
         for part, entries in parts.items():
@@ -297,7 +299,7 @@ class Arriving:
 
     @property
     def part_counts(self) -> tuple[int, int]:
-        """The number of stored parts, and the number of all parts that have entries."""
+        """The number of stored chunks, and the number of all chunks that have entries."""
         return len(self._held), len(self._held) + len(self.missing)
 
     @property
@@ -323,7 +325,7 @@ class Arriving:
             ids = [each.ids[at : at + ID_BYTES] for at in range(0, len(each.ids), ID_BYTES)]
             stated = self._database.get(STATE + sha256(seen_key(each.minute, each.height)).digest())
             if (each.minute, each.height) <= last or stated != seen_digest(ids):
-                raise SnapshotError("a list of seen ids is not what the state names")
+                raise SnapshotError("a list of seen ids does not match its digest in the state")
             last = (each.minute, each.height)
             batch.put(SEEN + each.minute.to_bytes(8, "big") + height_key(each.height), each.ids)
             for tx_id in ids:
@@ -395,11 +397,11 @@ def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: F
     leaves: dict[bytes, bytes] = {}
     for key_hash, value in entries:
         if key_hash <= last or int.from_bytes(key_hash[:3], "big") >> shift != part:
-            raise SnapshotError("the entries of a part are not in order, or belong to another part")
+            raise SnapshotError("the entries of a chunk are not in order, or belong to another chunk")
         leaves[key_hash] = entry_leaf(key_hash, sha256(value).digest())
         last = key_hash
     if part_root(leaves, depth, splits=foundation.header.version >= SPLITS_SINCE) != foundation.part_hash(part):
-        raise SnapshotError("a part is not what the certificate covers")
+        raise SnapshotError("a chunk does not match its certified hash")
 
 
 # --- Adding and pruning the blocks below a snapshot -------------------------------------------------------------------
@@ -487,7 +489,7 @@ def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequenc
 
 
 def drop_lowest(ledger: Ledger, transactions: Sequence[Transaction], trail: Sequence[tuple[bytes, int]]) -> None:
-    """Remove the lowest stored block with its transactions and its trail, as ``add_below`` would write it.
+    """Remove the lowest stored block with its transactions and its trail, as ``backfill_block`` would write it.
 
     Not synced: after a crash, the last removed blocks may be back, each as a whole.
     """

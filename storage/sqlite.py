@@ -72,7 +72,7 @@ class FileSchema:
     def open_read_only(self, path: Path, *, is_changing: bool = True) -> sqlite3.Connection:
         """Open an existing file without migrating it. It raises the same errors as ``open``.
 
-        Unless the file ``is_changing``, this also works on a disk that takes no writes.
+        Unless the file ``is_changing``, this also works on a read-only disk.
         """
         # SQLite creates two files beside the database, unless it is told that nobody writes.
         how = "mode=ro" if is_changing or Path(f"{path}-wal").exists() else "immutable=1"

@@ -4,7 +4,7 @@ Start with ``State``. It compares each value that it reads with the tree, and al
 filter of LevelDB hides an entry without an error. ``check`` compares the buckets that nobody has needed yet.
 
 The other classes spare it work. None of them is trusted: ``Subtrees`` computes buckets from the stored entries,
-``SubtreeFile`` caches them, and ``KeptHashes`` keeps their hashes for the next start.
+``SubtreeCache`` caches them, and ``BucketHashFile`` keeps their hashes for the next start.
 """
 
 import mmap
@@ -198,7 +198,7 @@ class State:
             yield
 
     def check_part(self, part: int) -> None:
-        """Do the same for one of the parts in which the state is sent, before it is sent."""
+        """Compare the entries of one snapshot chunk with the tree, before the chunk is sent."""
         width = self._tree.bucket_count // part_count(self._tree.depth)
         self._check(part * width, (part + 1) * width)
 
@@ -212,7 +212,7 @@ class State:
         return 1024 * sum(1 for _ in self._database.scan(STATE, b"", b"\x00\x40"))
 
     def part_hashes(self) -> bytes:
-        """Return the hashes of the parts in which the state is sent, in order."""
+        """Return the hashes of the state's snapshot chunks, in order."""
         return self._tree.part_hashes()
 
     def values(self) -> Iterator[bytes]:
@@ -405,7 +405,7 @@ _HASHES_PER_COMPARISON = 64
 class Subtrees:
     """The subtrees over the stored entries. Any thread may use it.
 
-    Where buckets split, the results are cached (``SubtreeFile``). So a start needs only the hashes at the depth of
+    Where buckets split, the results are cached (``SubtreeCache``). So a start needs only the hashes at the depth of
     genesis, however large the state is.
 
     Attributes:
@@ -788,7 +788,7 @@ class Recent:
 
 
 class _Values:
-    """Caches entries in two generations, as ``Recent`` does, but with less work for each read and write.
+    """Caches entries in two generations, like ``GenerationalCache``, but with less work for each read and write.
 
     Attributes:
         young: the young generation. It is always the same object, and can be read without a lock.

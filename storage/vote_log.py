@@ -1,4 +1,4 @@
-"""The vote log: the promises of a validator that must survive a crash. They are synced before anyone hears of them.
+"""A validator's write-ahead log. Its promises (votes and views) are synced here before they are sent.
 
 The file is written once in full size, so that later syncs change no metadata. It has a header and two halves. The
 promises of one height are in one half. ``truncate`` begins the next generation in the other half, with the records that
@@ -235,7 +235,7 @@ class VoteLog:
         while half_bytes < 2 * len(frame):
             half_bytes *= 2
         if half_bytes > HALF_BYTES_MAX:
-            raise VoteLogFullError(f"{len(frame)} bytes were promised at one height")
+            raise VoteLogFullError(f"the vote log cannot hold {len(frame)} bytes for one height")
         _replace_file(self._path, self._owner, salt, half_bytes, frame)
         os.close(self._file)
         self._file = os.open(self._path, os.O_RDWR | os.O_CLOEXEC)
@@ -274,7 +274,7 @@ def _read_header(file: int) -> tuple[bytes, bytes, int]:
         raise VoteLogDamagedError("the header of the vote log is damaged")
     magic, salt, owner, half_bytes = _HEADER.unpack(header[:-4])
     if magic != _FILE_MAGIC:
-        raise VoteLogForeignError("the vote log is of another kind")
+        raise VoteLogForeignError("the vote log has an unknown format")
     return owner, salt, half_bytes
 
 
