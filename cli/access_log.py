@@ -1,4 +1,7 @@
-"""A hospital's own log: checks it against its seals, and shows it to a patient beside the trail."""
+"""Verifies a hospital's access log against its checkpoints, and shows it to a patient beside the audit trail.
+
+In JSON and in text for patients, a checkpoint is a "seal", an entry a "line", and an access event a "look".
+"""
 
 import time
 from collections import Counter
@@ -59,26 +62,26 @@ class Repeats(NamedTuple):
     pages: list[LogPage]
     checked: CheckedLog
     openings: list[tuple[Line, int | None]]
-    """Each repeated opening, with the number of its seal."""
+    """Each repeated read, with the serial of its checkpoint."""
 
     @property
     def entries(self) -> list[Json]:
-        """The openings as JSON, with the names of their readers."""
+        """The repeated reads as JSON, with the names of their readers."""
         people = {who: about for page in self.pages for who, about in page.people.items()}
         return [{**people.get(line.who, {}), **_repeat_entry(line, seal)} for line, seal in self.openings]
 
     @property
     def fields(self) -> Json:
-        """The whole answer as JSON."""
+        """The whole result as JSON."""
         first, closed = self.pages[0], None if self.checked.closed_ms is None else rfc3339(self.checked.closed_ms)
         return {"member": first.member, "entries": self.entries, "closed": closed, "lost_seals": first.lost}
 
 
 def show_repeats(session: Session, did: str, query: Query, form: str) -> Answer:
-    """Answer with the openings that reused a permit, for records at this node's member.
+    """List the reads that reused a permit, for records at this node's member.
 
     Raises:
-        CareTraceError: the lines do not match the member's seals, or the format is FHIR.
+        CareTraceError: the entries do not match the member's checkpoints, or the format is FHIR.
     """
     if form == "fhir":
         raise usage_error("--repeats has no FHIR form", "--format table, json, csv or excel")
@@ -97,10 +100,10 @@ def show_repeats(session: Session, did: str, query: Query, form: str) -> Answer:
 
 
 def fetch_repeats(session: Session, did: str, query: Query) -> Repeats:
-    """Fetch the repeated openings of a period from the node's own log, and check them against its seals.
+    """Fetch a period's repeated reads from the node's access log, and verify them against its checkpoints.
 
     Raises:
-        CareTraceError: the node cannot show its log, or the lines do not match its seals.
+        CareTraceError: the node cannot show its log, or the entries do not match its checkpoints.
     """
     pages = log_pages(session, REPEATED_OPENINGS.path(did=did))
     first = pages[0]
@@ -124,12 +127,12 @@ def log_pages(session: Session, path: str, **query: object) -> list[LogPage]:
     while (start := pages[-1].next) is not None:
         pages.append(page := session.node.get(path, LogPage, **query, seal=start))
         if page.next is not None and page.next >= start:
-            raise CareTraceError("node.bad_answer", "the pages of the log do not end", exit_code=Exit.UNVERIFIED)
+            raise CareTraceError("node.bad_answer", "the access log's pagination loops", exit_code=Exit.UNVERIFIED)
     return pages
 
 
 def _checked_log(session: Session, member: str, pages: Sequence[LogPage]) -> CheckedLog:
-    """Check that the pages match a member's seals.
+    """Check that the pages match a member's checkpoints.
 
     Raises:
         CareTraceError: they do not.
@@ -147,9 +150,9 @@ def _is_in_use(page: LogPage) -> bool:
 
 
 def _mismatch(member: str, why: str) -> CareTraceError:
-    """Return the error for a log that differs from its seals."""
-    hint = f"tell the privacy officer of {member}: its log was changed or damaged after it was sealed"
-    message = f"the access log of {member} is not as it was sealed: {why}"
+    """Return the error for a log that differs from its checkpoints."""
+    hint = f"tell the privacy officer of {member}: its log was changed or damaged after a checkpoint"
+    message = f"the access log of {member} does not match its checkpoints: {why}"
     return CareTraceError(LogMismatchError.code, message, hint=hint, exit_code=Exit.UNVERIFIED)
 
 
@@ -195,7 +198,7 @@ def _repeat_findings(found: Repeats) -> Iterator[str]:
     yield f"No seal shows what {member} has not logged. For records at another hospital, ask its node."
 
 
-# --- One list for a patient -------------------------------------------------------------------------------------------
+# --- A patient's accesses, from all trails and logs -------------------------------------------------------------------
 
 
 _PASS_S = 3600
@@ -233,7 +236,7 @@ _NOT_COVERED = {
 
 
 class _Comparison(msgspec.Struct, kw_only=True):
-    """How many lines of a log match its seals, and in which period the seals show that none is missing."""
+    """How many entries of a log match its checkpoints, and for which period these prove that none is missing."""
 
     closed: str | None
     kept_from: str | None
@@ -243,7 +246,7 @@ class _Comparison(msgspec.Struct, kw_only=True):
 
 
 class _Log(LogCoverage, kw_only=True):
-    """With the result of comparing the log with its seals."""
+    """A log's coverage, with the result of verifying the log against its checkpoints."""
 
     checked: _Comparison | None = None
 
@@ -252,7 +255,7 @@ _Look = ShownLine | EhrLook | RepeatLook
 
 
 def look_in(entry: Json) -> _Look:
-    """Read an entry of the list. The list itself keeps all fields, also those of newer nodes."""
+    """Parse one access event of the list. The list itself keeps all fields, also those of newer nodes."""
     origin = entry.get("origin")
     if origin == LEDGER:
         return line_in(entry)
@@ -260,7 +263,7 @@ def look_in(entry: Json) -> _Look:
 
 
 def id_of(look: _Look) -> str:
-    """Return the transaction or the line that proves an access."""
+    """Return the id of the transaction or log entry that proves an access."""
     return look.transaction if isinstance(look, ShownLine) else look.line
 
 
@@ -270,7 +273,7 @@ def _log_looks(entries: Sequence[Json]) -> list[tuple[LogLook, Json]]:
 
 @dataclass(kw_only=True)
 class OneList:
-    """A patient's entries, and which logs they cover. ``proofs`` has the checked pages by member and log."""
+    """A patient's access events, and which logs they cover. ``proofs`` has the checked pages by member and log."""
 
     entries: list[Json] = field(default_factory=list)
     logs: list[_Log] = field(default_factory=list)
@@ -299,10 +302,10 @@ class OneList:
 
 
 def fetch_list(session: Session, path: str, query: Query) -> OneList:
-    """Fetch all pages of a list.
+    """Fetch all pages of an access report.
 
     Raises:
-        CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
+        CareTraceError: the node is not reachable, refused the request, or sent an invalid response.
     """
     entries, logs, before = list[Json](), dict[object, _Log](), None
     while True:
@@ -323,7 +326,7 @@ def fetch_list(session: Session, path: str, query: Query) -> OneList:
                 zone=hospital_zone(session),
             )
         if before is not None and page.next >= before:
-            raise CareTraceError("node.bad_answer", "the pages of the list do not end", exit_code=Exit.UNVERIFIED)
+            raise CareTraceError("node.bad_answer", "the access list's pagination loops", exit_code=Exit.UNVERIFIED)
         before = page.next
 
 
@@ -335,13 +338,13 @@ def _sign_pass(session: Session, key: Key, patient: str) -> str:
 
 
 def own_query(session: Session, key: Key, patient: str) -> dict[str, str]:
-    """Return the query that says who lists a patient's records. Their own key, or a delegate's, leaves no line."""
+    """Return the query that says who lists a patient's records. Their own key, or a delegate's, is not logged."""
     # Over the network, the request's own signature says who asks.
     return {} if session.caller else {"pass": _sign_pass(session, key, patient)}
 
 
 class AccessHistory:
-    """Asks one node for the list of one patient."""
+    """Fetches one patient's access report from a node, and verifies it."""
 
     def __init__(self, session: Session, did: str, *, signer: Key | None = None, may_prompt: bool = False) -> None:
         """Other hospitals answer only with a signature of ``signer``, or of the patient's keys in the wallet.
@@ -369,7 +372,7 @@ class AccessHistory:
         return found
 
     def _sign(self) -> None:
-        """Sign a pass for each of the patient's DIDs that another hospital may have lines of."""
+        """Sign a pass for each of the patient's DIDs that another hospital may have log entries for."""
         session = self._session
         try:
             own = session.wallet.keys()
@@ -386,15 +389,16 @@ class AccessHistory:
         self._whose["pass"] = passes
 
     def check(self, found: OneList, query: Query) -> None:
-        """Check each log against its seals. The list then has the checked lines instead of those that the node listed.
+        """Verify each log against its checkpoints, and replace the entries that the node listed by verified ones.
 
         Raises:
-            CareTraceError: a log does not match its seals, or its member stopped answering.
+            CareTraceError: a log does not match its checkpoints, or its member stopped responding.
         """
         for each in found.logs:
             results = [self._check_log(found, each, log, query) for log in each.logs]
             if results:
-                # An office's look may begin a log. Until that is sealed, it proves no more than one that is not listed.
+                # An access by the registration desk or a privacy officer may begin a log. Until its first checkpoint,
+                # that log proves no more than one that is not listed.
                 firsts = [found.proofs[each.member, log][0] for log in each.logs]
                 used = [result for result, page in zip(results, firsts, strict=True) if _is_in_use(page)]
                 closed = [result.closed or "" for result in used or results]
@@ -420,10 +424,10 @@ class AccessHistory:
         lines = [(line, seal) for seal, some in parts for line in some if _is_within(rfc3339(line.time_ms), query)]
         entries = [entry_of(line, seal, names.get(line.who), roles.get(line.who, "")) for line, seal in lines]
         entries = [said.get(each["line"], {}) | whose | each for each in entries]
-        # Attack: a member adds a line later, and lists it with the number of an old seal.
+        # Attack: a member adds an entry later, and lists it with the serial of an old checkpoint.
         first_kept = pages[0].kept_from.number if pages[0].kept_from else 0
         if invented := [seal for seal, _ in _sealed(listed) - _sealed(_log_looks(entries)) if seal >= first_kept]:
-            raise _mismatch(member, f"it lists a line of seal {min(invented)}, but that seal does not have it")
+            raise _mismatch(member, f"it lists an entry that checkpoint {min(invented)} does not contain")
         found.entries = [each for each in found.entries if (each.get("log"), each["member"]) != (log, member)] + entries
         found.proofs[member, log] = pages
         sealed = sum(seal is not None for _, seal in lines)
@@ -433,7 +437,7 @@ class AccessHistory:
         )
 
     def proof(self, member: str, line: str) -> bytes:
-        """Fetch the proof of one line of the list. The caller checks it."""
+        """Fetch the inclusion proof of one log entry. The caller checks it."""
         asked: Json = self._whose | {"member": member, "line": line}
         return self._session.node.get_bytes(PROOF_OF_LOOK.path(), **asked)
 
@@ -443,7 +447,7 @@ def _sealed(looks: Sequence[tuple[LogLook, Json]]) -> Counter[tuple[int, str]]:
 
 
 def answer_list(session: Session, found: OneList, form: str, *, is_unfolded: bool) -> Answer:
-    """Answer with the list alone. CSV has a line for each entry."""
+    """Return the access report alone as a command's result. CSV has a row for each entry."""
     settle(form)
     entries = [entry for row in found.rows for entry in row.entries]
     entries = [each | {"mistaken": each["mistaken"]["reason"]} if "mistaken" in each else each for each in entries]
@@ -559,14 +563,14 @@ def _coverage(session: Session, found: OneList) -> Iterator[str]:
 
 
 def delivered_days(source: SourceDays) -> str:
-    """Say which days a source has delivered."""
+    """Say for which days a log source has delivered events."""
     gaps = ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in source.missing)
     missing = f" No line has arrived for {source.missing_days} of these days, most recently {gaps}." * bool(gaps)
     return f"{source.source} has delivered from {source.first} to {source.last}.{missing}"
 
 
 def _relevant(logs: Sequence[_Log]) -> list[_Log]:
-    """Leave out that a hospital has nothing under one key, if it has the patient's lines under another."""
+    """Leave out that a hospital has nothing under one key, if it has the patient's entries under another."""
     listed = {each.member for each in logs if each.state == "listed"}
     return [each for each in logs if each.state != "no-number" or each.logs or each.member not in listed]
 

@@ -1,7 +1,7 @@
-"""What every command is made of: its base class, its answer or error, and the files that it reads.
+"""What every command is made of: its base class, its result or error, and the files that it reads.
 
-A command is a ``Verb`` in a group, a ``Noun``. It returns an ``Answer`` or raises a ``CareTraceError``. ``Verb`` prints
-either as text, or as one object with ``--json``. ``options`` has the options that commands share.
+A ``CliCommand`` belongs to a ``CommandGroup``. It returns a ``CommandResult`` or raises a ``CareTraceError``, and
+prints either as text, or as one object with ``--json``. ``options`` has the options that commands share.
 """
 
 import codecs
@@ -46,10 +46,10 @@ _MAY_BE_PENDING = (Exit.UNREACHABLE, Exit.UNVERIFIED, Exit.NOT_COMMITTED, Exit.U
 
 
 class CommandError(Exception):
-    """Ends a command with an error, and says in which form the command answers."""
+    """Ends a command with an error, and carries the command's output format."""
 
     def __init__(self, error: CareTraceError, schema: str = "caretrace/1", *, as_json: bool = False) -> None:
-        """Take the error, and the schema of the command's answer."""
+        """Take the error, and the schema of the command's JSON output."""
         super().__init__(error.message)
         self.error = error
         self.schema = schema
@@ -60,7 +60,7 @@ class CommandError(Exception):
         """Print the error on standard error, and with ``--json`` also as an object on standard output."""
         error = self.error
         message, transaction = error.message, error.transaction
-        # A node resolves a short id only after the commit, so the id of a pending call stays whole.
+        # A node resolves a short id only after the commit, so the id of a pending transaction stays whole.
         if self._is_brief and error.exit_code not in _MAY_BE_PENDING:
             message, transaction = with_short_ids(message), transaction and short(transaction)
         more = {"at": error.field, "try": error.hint, "transaction": transaction}
@@ -111,7 +111,7 @@ def user(uid: int) -> str:
         return str(uid)
 
 
-# --- Answers ----------------------------------------------------------------------------------------------------------
+# --- Results ----------------------------------------------------------------------------------------------------------
 
 
 # The codes of a table's bold header and of a verdict's colour, and tabs, which shell scripts contain.
@@ -122,7 +122,7 @@ _OWN_STYLE = re.compile(r"(\x1b\[(?:[01]|3[123])m|\t)")
 class Answer:
     """The result of a command: ``fields`` with ``--json``, else ``text``; both go to standard output.
 
-    ``note`` goes to standard error. ``data`` replaces the text if the answer is a file. In a terminal, the
+    ``note`` goes to standard error. ``data`` replaces the text if the result is a file. In a terminal, the
     ``summary`` replaces the part of the text that it was made for, so that nothing is hidden that was added later.
     """
 
@@ -134,15 +134,15 @@ class Answer:
     summary: tuple[str, Callable[[], Summary]] | None = field(default=None, compare=False)
 
     def summarised(self, summary: Callable[[], Summary]) -> Self:
-        """Return the answer with a summary of its present text. The function is only called in a terminal."""
+        """Return the result with a summary of its present text. The function is only called in a terminal."""
         return replace(self, summary=(self.text, summary))
 
     def said(self, sentence: str, *details: str, body: str = "", mark: Mark | None = Mark.GOOD) -> Self:
-        """Return the answer with a summary that costs no request."""
+        """Return the result with a summary that costs no request."""
         return self.summarised(lambda: Summary(sentence, details, body, mark))
 
     def headed(self, sentence: str, mark: Mark | None = None) -> Self:
-        """Return the answer with a sentence above its whole text."""
+        """Return the result with a sentence above its whole text."""
         return self.summarised(lambda: Summary(sentence, body=text_of(self), mark=mark))
 
     def listing(self, rows: Sized, sentence: str, mark: Mark | None = None) -> Self:
@@ -152,16 +152,16 @@ class Answer:
         return self.said(f"{self.text[:1].upper()}{self.text[1:].rstrip('.')}.", mark=None)
 
     def with_fields(self, **more: object) -> Self:
-        """Return the answer with more fields for ``--json``."""
+        """Return the result with more fields for ``--json``."""
         return replace(self, fields=self.fields | more)
 
     def followed_by(self, text: str) -> Self:
-        """Return the answer with more text, which its summary does not replace."""
+        """Return the result with more text, which its summary does not replace."""
         return replace(self, text=self.text + text)
 
 
 def text_of(answer: Answer) -> str:
-    """Return an answer's text for standard output: in a terminal, with its summary."""
+    """Return a result's text for standard output: in a terminal, with its summary."""
     if not (answer.summary and answer.text and is_terminal() and answer.summary[0] in answer.text):
         return answer.text
     full, summarise = answer.summary
@@ -177,20 +177,20 @@ def text_of(answer: Answer) -> str:
 
 
 def wants_json() -> bool:
-    """Tell whether the running command answers with JSON."""
+    """Tell whether the running command prints JSON."""
     return bool(click.get_current_context().meta["as_json"])
 
 
 def safe_text(text: str) -> str:
     """Return a text with no control codes except our own styles.
 
-    Attack: a name or a node's answer contains codes that move the cursor and hide text.
+    Attack: a name or a node's response contains codes that move the cursor and hide text.
     """
     return "".join(piece if _OWN_STYLE.fullmatch(piece) else printable(piece) for piece in _OWN_STYLE.split(text))
 
 
 def show(answer: Answer, schema: str, *, as_json: bool) -> None:
-    """Print an answer."""
+    """Print a command's result."""
     if as_json:
         click.echo(json.dumps({"schema": schema} | answer.fields))
         return
@@ -205,7 +205,7 @@ def show(answer: Answer, schema: str, *, as_json: bool) -> None:
 
 
 def _set_apart(note: str) -> str:
-    """Write notes below an answer in a terminal: after an empty line, and several as a list."""
+    """Write notes below a result in a terminal: after an empty line, and several as a list."""
     lines = [line for line in briefly(note).split("\n") if line]
     if sum(not line.startswith(" ") for line in lines) < 2:
         return for_standard_error("\n".join(["", *lines]))
@@ -219,7 +219,7 @@ _HINTS = {
     "backup.database": "free some space if the node's disk is full, then run the command again; older backups stay",
     "backup.cannot_open": "choose another backup or another key: --set NAME, --key FILE",
     "backup.disk_full": "free some space there, or remove the oldest backups first: --make-room",
-    "backup.no_key": "use the file that caretrace backup key has written; no other key opens backups",
+    "backup.no_key": "use the file that caretrace backup key has written; no other key decrypts backups",
     "backup.other_home": "use one folder for each node",
     "backup.recipient": "create a key with caretrace backup key FILE, which also shows its public part",
     "config.damaged": "configs/example-config.toml shows how to write settings",
@@ -232,7 +232,7 @@ _HINTS = {
     "If somebody may have read the key, create a new one",
     "keyfile.damaged": "restore it from a backup: a wallet's key with caretrace key import FILE, a node's with restore",
     "passphrase.needed": "give --passphrase-file FILE, set CARETRACE_PASSPHRASE, or use a terminal",
-    "passphrase.wrong": "use the passphrase that was chosen when the key was created; nothing else opens it",
+    "passphrase.wrong": "use the passphrase that was chosen when the key was created; nothing else decrypts it",
 }
 _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
 
@@ -250,12 +250,12 @@ class _Words(click.Choice[str]):
 
 
 class Verb(click.Command):
-    """A command: it returns an ``Answer``, and its help has an example."""
+    """A command: it returns a ``CommandResult``, and its help has an example."""
 
     def __init__(self, *args: Any, example: str, schema: str = "", **kwargs: Any) -> None:
         """Take click's arguments, an example, and a schema if the command's name does not give it."""
         super().__init__(*args, **kwargs)
-        self.params.append(click.Option(["--json", "as_json"], is_flag=True, help="Answer with one JSON object."))
+        self.params.append(click.Option(["--json", "as_json"], is_flag=True, help="Print one JSON object."))
         self.params.append(
             click.Option(["--verbose"], is_flag=True, help="In a terminal, show all fields and whole ids.")
         )
@@ -278,13 +278,13 @@ class Verb(click.Command):
 
     @override
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command, print its answer, and return its exit code."""
+        """Run the command, print its result, and return its exit code."""
         as_json = ctx.meta["as_json"] = ctx.params.pop("as_json")
         ctx.meta[VERBOSE] = ctx.params.pop("verbose")
         schema = _schema_of(ctx)
         try:
             answer = super().invoke(ctx)
-            assert isinstance(answer, Answer), "a command returns its answer"
+            assert isinstance(answer, Answer), "a command returns its result"
             show(answer, schema, as_json=wants_json())
         except CareTraceError as error:
             error.hint = _separated(ctx, error.message) or error.hint
@@ -359,7 +359,7 @@ class Noun(click.Group):
 
 
 def _schema_of(ctx: click.Context) -> str:
-    """Return the schema of a command's answer: ``caretrace.consent.grant/1``, ``caretrace.status/1``."""
+    """Return the schema of a command's JSON output: ``caretrace.consent.grant/1``, ``caretrace.status/1``."""
     command: click.Command = ctx.command
     if isinstance(command, Verb) and command.schema:
         return command.schema

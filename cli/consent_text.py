@@ -258,7 +258,7 @@ def provision_outline(wallet: Wallet, kind: str, provision: Provision, path: tup
 
 
 def check_reasons(session: Session, decided: ReadCheck) -> dict[str, object]:
-    """Say which rule decides a check, and what it says. Any other explanation stays in the node's words."""
+    """Say which rule decides a check, and what it says. Any other explanation is shown as the node sent it."""
     found = _DECIDED_BY.fullmatch(decided.because or "")
     if not found:
         return {"why": decided.because or decided.message}

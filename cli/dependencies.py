@@ -34,7 +34,7 @@ def untested() -> list[Difference] | None:
 
 
 def describe(differences: list[Difference] | None) -> str:
-    """Say the result of ``untested`` in words."""
+    """Describe the result of ``find_untested_dependencies``."""
     if differences is None:
         return "not compared: this installation has no list of the tested versions"
     named = ", ".join(f"{each.name} {each.installed} (tested: {each.tested})" for each in differences)

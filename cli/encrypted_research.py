@@ -1,4 +1,4 @@
-"""The wallet's part of sealed research: it seals and opens a patient's choices, and fetches a researcher's tickets.
+"""Encrypts and decrypts a patient's research choices with the wallet's keys, and fetches a researcher's tickets.
 
 A request names a patient together with a study only if the command needs that, because the node's operator can see it.
 """
@@ -65,36 +65,36 @@ class _Proven(NamedTuple):
 
 
 def is_sealing(session: Session) -> bool:
-    """Tell whether the network's protocol version has sealed rules."""
+    """Tell whether the network's protocol version has encrypted research rules ("sealed" in JSON)."""
     return session.status.protocol.version >= SEALED_SINCE
 
 
 @contextmanager
 def opening() -> Iterator[None]:
-    """Turn a seal that does not open, or malformed content, into the error of a command."""
+    """Turn a failed decryption, or malformed content, into the error of a command."""
     from caretrace.keys.encryption import SealError
 
     try:
         yield
     except (SealError, DecodeError) as error:
         raise CareTraceError(
-            error.code, f"the node's answer cannot be used: {error}", exit_code=Exit.UNVERIFIED
+            error.code, f"the node's response cannot be used: {error}", exit_code=Exit.UNVERIFIED
         ) from None
 
 
 def _fetch_file(session: Session, patient: bytes, study: str | None = None) -> "ResearchFile":
-    """Fetch a patient's sealed choices with the open studies, and perhaps one more study."""
+    """Fetch a patient's encrypted choices with the open studies, and perhaps one more study."""
     from node.hospital.research.encrypted_rules import RESEARCH_FILE
 
     with opening():
         file = RESEARCH_FILE.decode(session.node.get_bytes(SEALED_CHOICES.path(did=encode_did(patient)), study=study))
         if file.patient != patient or (file.rule and not 0 < len(file.rule.choices) == len(file.rule.times_ms)):
-            raise DecodeError("bytes.malformed", "it is not this patient's file")
+            raise DecodeError("bytes.malformed", "these are not this patient's research choices")
     return file
 
 
 def fetch_with_study(session: Session, patient: bytes, text: str) -> tuple["ResearchFile", "FiledStudy"]:
-    """Fetch a patient's file, and find a study by its first letters. The node does not learn which open study it is."""
+    """Fetch a patient's research choices, and find a study by id prefix. The node does not learn which open one."""
     file, typed = _fetch_file(session, patient), text.strip().lower()
     found = [each for each in file.studies if len(typed) > 2 and IdKind.STUDY.id(each.study).startswith(typed)]
     if len(found) != 1:
@@ -102,12 +102,12 @@ def fetch_with_study(session: Session, patient: bytes, text: str) -> tuple["Rese
         file = _fetch_file(session, patient, typed)
         found = [each for each in file.studies if each.study == IdKind.STUDY.parse(typed)]
     if not found:
-        raise CareTraceError("node.bad_answer", f"the node's answer lacks {typed}", exit_code=Exit.UNVERIFIED)
+        raise CareTraceError("node.bad_answer", f"the node's response lacks {typed}", exit_code=Exit.UNVERIFIED)
     return file, found[0]
 
 
 def research_of(session: Session, patient: bytes) -> Json:
-    """Return a patient's rule and studies. The wallet opens a sealed rule if it can, and so checks the hospital."""
+    """Return a patient's rule and studies. The wallet decrypts the rule if it can, and so checks the hospital."""
     found, fields = ask(session, RESEARCH, OfPerson(encode_did(patient)))
     if not found.sealed or (file := _fetch_file(session, patient)).rule is None:
         return fields
@@ -122,9 +122,9 @@ def research_of(session: Session, patient: bytes) -> Json:
 
 
 def view_of(session: Session, file: "ResearchFile", *, may_ask: bool) -> "FileView":
-    """Open a file that has a sealed rule, with the wallet's key of the patient or of a delegate, as far as possible.
+    """Decrypt a patient's research rule with the wallet's key of the patient or of a delegate, as far as possible.
 
-    Ask for a passphrase only with ``may_ask``, and if no key opens without one.
+    Ask for a passphrase only with ``may_ask``, and if no key unlocks without one.
     """
     from node.hospital.research.encrypted_rules import FileView
 
@@ -135,7 +135,7 @@ def view_of(session: Session, file: "ResearchFile", *, may_ask: bool) -> "FileVi
 
 
 def _open_choices(session: Session, key: Key, file: "ResearchFile") -> "Choices | None":
-    """Open a patient's choices. A delegate, or a patient with a new key, gets their secrets from the hospital."""
+    """Decrypt a patient's choices. A delegate, or a patient with a new key, gets their secrets from the hospital."""
     keys, chain_id = [session.open(key)["sealing"]], session.genesis.chain_id
     choices = file.open(keys, chain_id)
     if file.rule is None or (choices is not None and choices.is_complete):
@@ -151,10 +151,10 @@ def _open_choices(session: Session, key: Key, file: "ResearchFile") -> "Choices 
 
 
 def seal_rule(session: Session, key: Key, rule: ResearchRule) -> SealedChoice:
-    """Seal a rule, with the patient's own verdict on each open study."""
+    """Encrypt a research rule, with the patient's own verdict on each open study."""
     from caretrace.protocol.study import permits
 
-    # The file is newer than the proof, so it lacks only studies that are closed now.
+    # This response is newer than the proof, so it lacks only studies that are closed now.
     proven, file = _prove(session, key), _fetch_file(session, key.did)
     earlier = _open_choices(session, key, file)
     permitted = {each.study for each in file.studies if permits(rule, each.study, each)}
@@ -162,7 +162,7 @@ def seal_rule(session: Session, key: Key, rule: ResearchRule) -> SealedChoice:
 
 
 def seal_withdrawal(session: Session, key: Key, study: bytes, earlier: Iterable[bytes]) -> SealedChoice:
-    """Seal the id of a study that a patient leaves, after the ``earlier`` ones. This does not need their hospital."""
+    """Encrypt the id of a study that a patient leaves, after the ``earlier`` ones. Their hospital is not needed."""
     proven = _prove(session, key)
     return _seal(session, key, proven, study, proven.open_studies - {study, *earlier})
 
@@ -196,21 +196,21 @@ class _ProvenState:
         return None if proven.value is None else msgspec.msgpack.decode(proven.value, type=form)
 
     def member(self, name: str) -> _Member | None:
-        """Return the member that does the work of a name now."""
+        """Return the member with this name, or its latest successor."""
         while successor := self.entry(b"successor/" + name.encode(), _Successor):
             name = successor.member
         return self.entry(b"member/" + name.encode(), _Member)
 
 
 def proven_service_key(session: Session, member: str) -> bytes:
-    """Return the key with which a member, or its successor, signs views.
+    """Return the key with which a member, or its successor, signs de-identified views.
 
     Raises:
         CareTraceError: the ledger has no such member.
     """
     found = _ProvenState(session).member(member)
     if found is None:
-        raise CareTraceError("node.bad_answer", f"{member} is no member", exit_code=Exit.UNVERIFIED)
+        raise CareTraceError("node.bad_answer", f"{member} is not a member", exit_code=Exit.UNVERIFIED)
     return found.service_key
 
 
@@ -237,7 +237,7 @@ def fetch_standing(session: Session, study: str, patient: str) -> StudyTicket:
 
 
 def ticket_in(session: Session, key: Key, standing: StudyTicket, study: str, patient: str) -> Ticket | None:
-    """Open a hospital's answer with the researcher's key; None if there is no ticket."""
+    """Decrypt a hospital's response with the researcher's key; None if there is no ticket."""
     from node.hospital.research.encrypted_rules import open_ticket
 
     if standing.sealed is None:
@@ -268,7 +268,7 @@ def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticke
 
 
 def decide_check(session: Session, question: Check) -> tuple[Json, str]:
-    """Ask the node for ``consent check``, and complete its answer with the wallet's keys. Also return a note."""
+    """Ask the node for ``consent check``, and complete its response with the wallet's keys. Also return a note."""
     checked, answer = ask(session, CHECK_READ, question)
     sealed = checked.sealed
     fields = {name: value for name, value in answer.items() if name != "sealed"}
@@ -276,7 +276,7 @@ def decide_check(session: Session, question: Check) -> tuple[Json, str]:
         return fields, ""
     takes_part = _takes_part(session, sealed.patient, question)
     if takes_part is None and checked.decision != "permit":
-        note = f"This is refused unless the patient's sealed rule permits the study. The node of {sealed.member} knows."
+        note = f"This is refused unless the patient's encrypted rule permits the study. Ask {sealed.member}'s node."
         return fields | {"decided_by": sealed.member}, note
     return (
         msgspec.to_builtins(sealed.if_participant) | {"height": checked.height or None} if takes_part else fields
@@ -297,8 +297,8 @@ def _takes_part(session: Session, patient: str, question: Check) -> bool | None:
 
 
 def closed_note(member: str) -> str:
-    """Tell a user why neither the wallet nor this node can open a sealed rule."""
+    """Tell a user why neither the wallet nor this node can decrypt a research rule."""
     return (
-        "The rule is sealed, so studies may be missing. It opens with the key of the patient or a delegate. "
+        "The rule is encrypted, so studies may be missing. It opens with the key of the patient or a delegate. "
         f"A delegate's key, or a new one, works only while {member} answers."
     )

@@ -1,4 +1,4 @@
-"""Opens what people give to an importer of tables: a file, a packed file, a workbook, or a folder of these."""
+"""Opens what people give to an importer of tables: a file, a gzipped file, a workbook, or a folder of these."""
 
 import gzip
 import secrets
@@ -41,7 +41,7 @@ def files_in(path: Path) -> list[Path]:
 
 
 def digest_of(file: Path) -> bytes:
-    """Return what is the same for two files with one content. A pipe can be read only once, so it is always new."""
+    """Return a file's SHA-256. A pipe can be read only once, so it gets random bytes and always counts as new."""
     if not file.is_file():
         return secrets.token_bytes()
     with file.open("rb") as opened:
@@ -105,11 +105,11 @@ def _reader(lines: Iterator[str]) -> Callable[[int], bytes]:
 
 
 def forms_note(shortened: Collection[str]) -> str:
-    """Warn of patients' numbers that the log also has in another form; empty if there are none."""
+    """Warn of MRNs that the access log also has in another form; empty if there are none."""
     if not shortened:
         return ""
     form = "with leading zeros or without separators"
-    found = f"the log also has {len(shortened)} of these numbers {form}, such as {min(shortened)}"
+    found = f"the log also has {len(shortened)} of these MRNs {form}, such as {min(shortened)}"
     return f"{found}. They count as other patients. If a spreadsheet has saved this file, import the original."
 
 

@@ -28,7 +28,7 @@ _BEFORE_COMMAND = re.compile(r"(?:^ *|(?<=:) |(?<=\brun) )(?=(?:caretrace|kill|s
 """Finds a command at the end of a line, but none that a sentence goes on after."""
 _SETTING = re.compile(r'\w+ = ["{\[]')
 _TYPED_NUMBER = "urn:caretrace:patient-number|"
-"""A node puts this before a number that was typed without a system."""
+"""A node puts this before an MRN that was typed without a system."""
 _ID_SHOWN = 12
 _WRAPPED_MIN = 16
 """A column is never wrapped narrower than this."""
@@ -119,7 +119,7 @@ def refusal_words(code: str) -> str:
     """Return what a refusal means if ``is_brief``, and else its code."""
     if not is_brief():
         return code
-    # Imported late: most answers have no refusal.
+    # Imported late: most results have no refusal.
     from caretrace.protocol.refusals import REFUSALS
 
     return REFUSALS[code].words if code in REFUSALS else code
@@ -136,7 +136,7 @@ def code_words(code: str) -> str:
 
 
 def number_words(number: str) -> str:
-    """Return a patient's number. If ``is_brief``, one without a real system is written as people type it."""
+    """Return a patient's MRN. If ``is_brief``, one without a real system is written as people type it."""
     if not is_brief():
         return number
     return f"Patient/{number[1:]}" if number.startswith("|") else number.removeprefix(_TYPED_NUMBER)

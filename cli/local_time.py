@@ -48,7 +48,7 @@ def local_time(text: str, zone: Zone) -> str:
 
 
 def time_cell(text: object, zone: Zone) -> str:
-    """Write it for a column whose title names the zone. Anything but a time stays as it is."""
+    """Write a time for a column whose title names the zone. Anything but a time stays as it is."""
     try:
         return f"{_in_zone(str(text), zone):%Y-%m-%d %H:%M:%S}"
     except ValueError:

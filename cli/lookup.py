@@ -60,14 +60,14 @@ def with_names(session: Session, people: Iterable[str]) -> Wallet:
     Only use it to show text: commands do not accept these names.
 
     Raises:
-        CareTraceError: the node is not reachable, or its answer is invalid.
+        CareTraceError: the node is not reachable, or its response is invalid.
     """
     wallet = Wallet(session.wallet.folder)
     for did in dict.fromkeys(people):
         if not is_did(did) or did in wallet.names_by_did:
             continue
         try:
-            with session.view.lifted():  # The command may see the lines or consents that name these people.
+            with session.view.lifted():  # The command may see the entries or consents that name these people.
                 name = person_of(session, did).name
         except CareTraceError as error:
             if error.exit_code not in (Exit.REFUSED, Exit.NOT_FOUND):
@@ -98,14 +98,14 @@ def actor(wallet: Wallet, did: object, name: object, role: object) -> str:
 
 
 class _Actor(ActorNames):
-    """What the lines of all lists have in common."""
+    """The fields about the actor that the entries of all trails and logs share."""
 
     actor: str | None = None
     member: str | None = None
 
 
 def actor_of(wallet: Wallet, line: TrailLine | Json) -> str:
-    """Return who acted in a line. If the hospital keeps the person's key, say that the person has logged in there."""
+    """Return who acted in an entry. If the hospital holds the person's key, say that they logged in there."""
     acting = line if isinstance(line, TrailLine) else as_answer(line, _Actor)
     who = actor(wallet, acting.actor, acting.actor_name, acting.actor_role)
     return f"{who}, logged in at the hospital" if acting.logged_in else who
@@ -159,12 +159,12 @@ class _Rule(NamedTuple):
 
 
 def with_who_still_acts(session: Session, done: Answer, key: Key, did: bytes) -> Answer:
-    """Add to the answer about new keys who may still act for their owner, if that is a patient.
+    """Add to the result of a key change who may still act for the key's owner, if that is a patient.
 
     ``key`` is the owner's key in the wallet, which the commands to end a right name.
 
     Raises:
-        CareTraceError: the node is not reachable, or its answer is invalid.
+        CareTraceError: the node is not reachable, or its response is invalid.
     """
     person, signer = person_of(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
     if person.kind != "patient":
@@ -203,7 +203,7 @@ def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consen
 
 
 def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: str) -> Answer:
-    """Add to the answer about an ended consent or exclusion which others are about the same people.
+    """Add to the result of ending a consent or exclusion which others are about the same people.
 
     Attack, by mistake: a grant that was given twice is revoked once, and the patient believes that it has ended.
     """
@@ -239,7 +239,7 @@ def _about_copies(session: Session) -> str:
 
 
 def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str, signer: str) -> Answer:
-    """Add a delegate's consents and exclusions to the answer about the delegation's end: they stay in force."""
+    """Add a delegate's consents and exclusions to the result of ending the delegation: they stay in force."""
     if "delegate" not in ended.fields and "guardian" not in ended.fields:
         return ended  # The user did not wait for the commit.
     if "guardian" in ended.fields and session.status.protocol.version >= HOSPITAL_ENDS_SINCE:

@@ -96,7 +96,7 @@ class Program(Noun):
         try:
             status = self._attempt(arguments, prog_name or "caretrace", *rest, **extra)
         except OSError as error:
-            CommandError(CareTraceError("system.error", f"cannot write the answer: {error.strerror}")).show()
+            CommandError(CareTraceError("system.error", f"cannot write the output: {error.strerror}")).show()
             status = Exit.ERROR
         _drop_what_cannot_be_written()
         sys.exit(int(status or 0))

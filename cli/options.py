@@ -101,7 +101,7 @@ _timeout = click.option(
     show_default=True,
     help="How long to wait for the node, and for a commit.",
 )
-_no_wait = click.option("--no-wait", is_flag=True, help="Answer with the transaction's id; do not wait for the commit.")
+_no_wait = click.option("--no-wait", is_flag=True, help="Print the transaction's id; do not wait for the commit.")
 _no_passphrase = click.option("--no-passphrase", is_flag=True, help="Create a test key without protection.")
 engine = click.option(
     "--engine",
@@ -115,7 +115,7 @@ protocol = click.option(
     type=click.IntRange(0, NEWEST),
     default=FOUNDING,
     show_default=True,
-    help="Protocol version of a new network. Choose 5 if nobody uses a program older than 0.7.0.",
+    help="Protocol version of a new network. Choose 5 if nobody uses a release older than 0.7.0.",
 )
 allow_fewer = click.option(
     "--allow-fewer-than-four", "allow_fewer", is_flag=True, help="Accept so few validators that none may be dishonest."
@@ -148,7 +148,7 @@ def reading(function: Function) -> Function:
 
 
 def signing(function: Function) -> Function:
-    """Give a command a session with a node, and the options to open keys."""
+    """Give a command a session with a node, and the options to unlock keys."""
     return with_options(_session(function), _node, _home, _folder, _wallet, _passphrase, _timeout)
 
 
@@ -158,7 +158,7 @@ def writing(function: Function) -> Function:
 
 
 def restricting(function: Function) -> Function:
-    """As ``writing``, for a command that ends a right. It can sign while the node is not reachable."""
+    """Like ``writing_command``, for a command that ends a right. It can sign while the node is not reachable."""
     # Imported late, because commands that only read do not need it.
     from caretrace.client.writing import ending_a_right
 
@@ -171,7 +171,7 @@ def restricting(function: Function) -> Function:
 
 
 def sending_itself(function: Function) -> Function:
-    """As ``signing``, for the command that sends what waits in the outbox."""
+    """Like ``signing_command``, for the command that sends the outbox's pending transactions itself."""
     return with_options(_session(function, sends_first=False), _node, _home, _folder, _wallet, _passphrase, _timeout)
 
 
@@ -242,7 +242,7 @@ def with_options(function: Function, *options: Callable[[Function], Function]) -
     return function
 
 
-# --- Whose affairs a command shows ------------------------------------------------------------------------------------
+# --- Limiting output to what concerns this member ---------------------------------------------------------------------
 
 
 _PEOPLE_MAX = 32
@@ -251,7 +251,7 @@ _whole_ledger = click.option(_WHOLE_LEDGER, is_flag=True, help="Also show what c
 
 
 def concerned(function: Function) -> Function:
-    """Limit a command that has a session, unless the user asks for the whole ledger. Its answer says if it is limited.
+    """Limit a command's result to what concerns the node's member, and say so. ``--whole-ledger`` lifts the limit.
 
     Over the network nothing changes: there the node knows who asks.
     """

@@ -31,7 +31,7 @@ class Passphrases(PassphraseSource):
 
     @override
     def of(self, name: str) -> bytes:
-        """Return the passphrase for something sealed.
+        """Return the passphrase of an encrypted key.
 
         Raises:
             CareTraceError: there is no way to ask for it.

@@ -1,4 +1,4 @@
-"""Talks with the person who types a command that takes several steps. All of it goes to standard error."""
+"""Prompts and status messages of interactive commands. All of it goes to standard error."""
 
 import sys
 from collections.abc import Callable

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.many_reads import Result
 
-# The ledger does not know the type of a content. From these first bytes, the file gets the right ending.
+# The ledger does not know the type of a content. From these first bytes, the file gets the right extension.
 _SUFFIXES = {b"{": ".json", b"%PDF-": ".pdf", b"\x89PNG": ".png", b"\xff\xd8\xff": ".jpg", b"<": ".xml"}
 _EXITS_TO_RETRY = {Exit.UNREACHABLE, Exit.NOT_COMMITTED}
 
@@ -32,7 +32,7 @@ class MissingRecord(NamedTuple):
 def write_record(
     folder: Path, results: Iterable[tuple[str, Result]]
 ) -> Iterator[tuple[str, RecordFile | MissingRecord]]:
-    """Give each record that was read into a folder its ending, and yield what came of it."""
+    """Add a file extension to each record that was fetched into a folder. Yield its file, or why it is missing."""
     for record, result in results:
         if isinstance(result, CareTraceError):
             try_again = result.exit_code in _EXITS_TO_RETRY or result.code == "record.waits"

@@ -1,4 +1,4 @@
-"""Runs a node in this process or in the background, and notes how it ended."""
+"""Runs a node in this process or in the background, and records how it ended."""
 
 import gc
 import os
@@ -86,7 +86,7 @@ def last_ending(home: Home) -> Ending | None:
     if home.ended_by_read_error:
         data = home.resolve(load_config(home, os.environ).data)
         detail = f"the disk with {data} could not be read, so the kernel ended the node"
-        hint = "look at the disk (dmesg, smartctl); caretrace start then names the file"
+        hint = "check the disk (dmesg, smartctl); caretrace start then names the file"
         return Ending(round(home.fault_file.stat().st_mtime * 1000), "disk.failed", detail, hint)
     try:
         return msgspec.json.decode(_ending_file(home).read_bytes(), type=Ending)
@@ -119,7 +119,7 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
     first = {"node": member.node_key, "service": member.service_key, "encryption": member.encryption_key}
     appointed = load_appointed(home)
     if dict(keys.public) != (appointed or first):
-        stated = "that the organisation appointed last" if appointed else "that genesis, or the card, states"
+        stated = "that the organisation appointed last" if appointed else "in the genesis file or the member card"
         hint = "finish it: caretrace members rekey" if home.next_key_file.exists() else PROVE_APPOINTED
         if not appointed and _is_new(home, config, keys):
             rekey = f"caretrace members rekey --of {shlex.quote(str(home.path))} --key {config.name}-organisation.key"

@@ -28,7 +28,7 @@ class Service:
     unit: str
 
     def setting(self, start: str) -> str:
-        """Return the rest of the last line that begins so; empty if there is none."""
+        """Return the rest of the last line that begins with ``start``; empty if there is none."""
         found = re.findall(f"^{re.escape(start)}(.*)", self.unit.replace("\\\n", " "), re.MULTILINE)
         return found[-1].strip() if found else ""
 

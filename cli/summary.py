@@ -1,4 +1,4 @@
-"""The form of an answer in a terminal: a sentence first, then the few facts that a person needs.
+"""A command's result in a terminal: a sentence first, then the few facts that a person needs.
 
 Pipes get a command's full text, and so does ``--verbose``, below the sentence.
 """
@@ -19,7 +19,7 @@ _WIDTH_MIN = 40
 
 
 class Mark(Enum):
-    """How things stand: a sign, its form in ASCII, and its colour."""
+    """A status symbol: its sign, its form in ASCII, and its colour."""
 
     GOOD = "✓", "+", "green"
     WARNING = "!", "!", "yellow"
@@ -73,7 +73,7 @@ def _is_unicode() -> bool:
     return (sys.stdout.encoding or "").lower().startswith("utf")
 
 
-# --- Words ------------------------------------------------------------------------------------------------------------
+# --- Formatting values ------------------------------------------------------------------------------------------------
 
 
 def counted(count: int, noun: str, plural: str = "") -> str:

@@ -1,4 +1,4 @@
-"""Has the options for a trail's period and form, and writes a trail as a table, JSON, CSV or FHIR."""
+"""Has the options for an audit trail's period and format, and writes a trail as a table, JSON, CSV or FHIR."""
 
 import csv
 import io
@@ -31,7 +31,7 @@ from node.formats.fhir.audit_event import bundle
 
 
 class ShownLine(TrailLine, kw_only=True):
-    """A line with what a command adds: an audit's ``finding``, and the parts that are ``newer`` than this program."""
+    """A trail entry with what a command adds: an audit's ``finding``, and what is ``newer`` than this release."""
 
     finding: str | None = None
     newer: tuple[str, ...] = ()
@@ -44,7 +44,7 @@ _UNSTATED = dict.fromkeys(("patient", "record", "category", "custodian", "purpos
 
 
 def line_in(fields: Json) -> ShownLine:
-    """Read a line. One that a command has derived from a proof or from an emergency lacks some fields."""
+    """Parse a trail entry. One that a command has derived from a proof or from an emergency lacks some fields."""
     return as_answer(_UNSTATED | {name: value for name, value in fields.items() if value is not None}, ShownLine)
 
 
@@ -129,7 +129,7 @@ form = click.option(
 def trail_answer(
     session: Session, fields: Json, form: str, columns: Sequence[str], *, empty: str = "the trail is empty"
 ) -> Answer:
-    """Answer with ``entries`` of ``fields`` in the chosen format."""
+    """Return the ``entries`` of ``fields`` as a command's result in the chosen format."""
     lines, zone = part_of(fields, "entries", list[Json]), hospital_zone(session)
     settle(form)
     if form == "csv":
@@ -150,7 +150,7 @@ def trail_answer(
 
 
 def _brief_row(cells: dict[str, object]) -> list[object]:
-    """Put all cells of a line into four columns, which fit a terminal."""
+    """Put all cells of an entry into four columns, which fit a terminal."""
     said = {name: str(value) for name, value in cells.items() if value not in (None, "", "-")}
     who = dict.fromkeys(said[name] for name in ("ACTOR", "MEMBER") if name in said)
     action = said.get("ACTION", "")
@@ -170,19 +170,19 @@ def settle(form: str) -> None:
         CareTraceError: they contradict each other.
     """
     if form in ("csv", "excel") and wants_json():
-        raise usage_error("the answer cannot be both CSV and JSON", f"--format {form}, or --json")
+        raise usage_error("the output cannot be both CSV and JSON", f"--format {form}, or --json")
     if form == "excel" and sys.stdout.isatty():
         raise usage_error("--format excel is for a file", "--format excel > trail.csv")
     click.get_current_context().meta["as_json"] = form == "json" or (form == "table" and wants_json())
 
 
 def as_csv(lines: Iterable[Json], first: Sequence[str]) -> str:
-    """Write lines with all their fields, those in ``first`` first; no cell is a formula."""
+    """Write rows as CSV with all their fields, those in ``first`` first; no cell is a formula."""
     return _delimited(lines, first, ",", "\n", _cell).rstrip("\n")
 
 
 def as_spreadsheet(lines: Iterable[Json], first: Sequence[str]) -> bytes:
-    """Write the same in a form that Excel opens with a click in every country.
+    """Write rows in a form that Excel opens with a click in every country.
 
     Excel accepts commas as separators only in some countries, and misreads UTF-8 without a mark. It reads UTF-16 with a
     mark, and tabs between the cells, everywhere.
@@ -222,7 +222,7 @@ def _cell_of_spreadsheet(value: Any) -> object:
 
 
 def _delegation(wallet: Wallet, line: ShownLine) -> str:
-    """Describe the delegation in a line, and who attested it; empty for other lines."""
+    """Describe the delegation in an entry, and who attested it; empty for other entries."""
     if not line.scopes:
         return ""
     said = f"{wallet.shown(str(line.delegate))} may {', '.join(line.scopes)} until {str(line.until)[:10]}"
@@ -230,7 +230,7 @@ def _delegation(wallet: Wallet, line: ShownLine) -> str:
 
 
 def _agreement(session: Session, line: ShownLine) -> str:
-    """Describe whose emergency a clinician agreed to, or who agreed to this emergency; empty for other lines."""
+    """Describe whose emergency a clinician agreed to, or who agreed to this emergency; empty for other entries."""
     shown = session.wallet.shown
     if line.action == "vouch" and line.outcome == "ok":
         return f"agreed to an emergency of {shown(str(line.practitioner))}"
@@ -238,7 +238,7 @@ def _agreement(session: Session, line: ShownLine) -> str:
 
 
 def outcome(line: ShownLine, zone: Zone = None) -> str:
-    """Return the result of a line's action, in words. If ``is_brief``, a time in it is in the ``zone`` of its table."""
+    """Describe the outcome of an entry's action. If ``is_brief``, a time in it is in the ``zone`` of its table."""
     if line.newer and line.outcome == "ok":
         return NEWER
     if line.outcome != "ok":

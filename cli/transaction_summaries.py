@@ -1,4 +1,4 @@
-"""Says in a sentence what a committed call has done, for the answer in a terminal."""
+"""Says in a sentence what a committed transaction has done, for the output in a terminal."""
 
 from collections.abc import Iterator
 from string import Formatter
@@ -48,7 +48,7 @@ SENTENCES = {
     "network.propose": "The change is proposed.",
     "network.replace_keys": "The member's keys are replaced.",
     "network.set_officers": "The member's officers are replaced.",
-    "network.take_seat": "The member has taken its seat.",
+    "network.take_seat": "The member has accepted the validator role.",
     "network.vote": "The vote for the proposal is counted.",
     "product.commission": "The units are registered.",
     "product.correct_lot": "All packs of this commission now belong to lot {lot}.",
@@ -72,7 +72,7 @@ SENTENCES = {
     "record.amend": "The record is corrected. Both versions stay.",
     "record.hold": "The member may fetch its copy.",
     "record.refuse_correction": "The correction is refused. The patient can read why.",
-    "record.register": "The record is added to {patient}'s file.",
+    "record.register": "The record is added to {patient}'s chart.",
     "record.request_correction": "The request for a correction is waiting at the hospital.",
     "record.retained": "The hospital keeps the record until {until_s}.",
     "study.approve": "Version {version} of the study is approved.",
@@ -83,23 +83,23 @@ SENTENCES = {
     "treatment.declare": "The treatment of {patient} is declared until {end_s}.",
     "treatment.end": "The treatment of {patient} has ended.",
 }
-"""By method, without its version. A placeholder is a field of the call, or else of its events."""
+"""By method, without its version. A placeholder is a field of the payload, or else of its events."""
 NEGATIVES = {
     "consent.answer": ("grant", "The request is declined."),
     "consent.set_research_rule": ("rule", "The research rule has ended."),
     "network.vote": ("approve", "The vote against the proposal is counted."),
     "product.receive": ("accept", "The shipment is refused, and goes back."),
 }
-"""The sentence of a call in which this field is false or nil."""
+"""The sentence of a payload in which this field is false or nil."""
 _NOT_NEEDED = {"guardian", "others", "answer"}
 """Fields that the sentence says in other words, or that only programs use."""
 _PEOPLE = ("patient", "delegate", "practitioner")
 
 
 def summary_of_call(session: Session, receipt: Receipt, things: Json) -> Summary:
-    """Say what a call has done. ``things`` are the fields of its answer; those that the sentence lacks follow it."""
+    """Say what a transaction has done. ``things`` are the result's fields; those not in the sentence follow it."""
     method = receipt.method.partition("/")[0]
-    template = SENTENCES.get(method, "The call is on the ledger.")
+    template = SENTENCES.get(method, "The transaction is on the ledger.")
     if method in NEGATIVES and not getattr(receipt.proven.transaction.arguments, NEGATIVES[method][0], True):
         template = NEGATIVES[method][1]
     names = [name for _, name, _, _ in Formatter().parse(template) if name]

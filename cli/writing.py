@@ -1,4 +1,4 @@
-"""Makes a command's answer from the call that it has signed, and asks a second signer for confirmation."""
+"""Submits a command's transaction and builds its result. Also asks a second signer for confirmation."""
 
 import sys
 import time
@@ -28,9 +28,9 @@ AnswerFields = Callable[[Receipt], dict[str, Any]]
 def write(
     session: Session, key: Key | None, method: str, arguments: Value, made: AnswerFields, *, sponsored: bool = False
 ) -> Answer:
-    """Sign a call with a person's keys, the node's member, or both in this order; send it, and return the answer.
+    """Sign a payload with a person's keys, the node's member, or both in this order. Submit it, and return the result.
 
-    ``sponsored`` is as for ``sign``. ``made`` returns the answer's fields, such as new ids, from the verified outcome.
+    ``sponsored`` is as for ``sign``. ``made`` returns the result's fields, such as new ids, from the verified outcome.
 
     Raises:
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
@@ -41,10 +41,10 @@ def write(
 
 
 def write_call(session: Session, call: Call[T], fields: Callable[[T], dict[str, Any]]) -> Answer:
-    """Carry out a call of the library, and answer with the ``fields`` of its result.
+    """Sign and submit a transaction that the library has prepared, and return the ``fields`` of its result.
 
     Raises:
-        CareTraceError, ReceiptError: as for ``write``.
+        CareTraceError, ReceiptError: as for ``submit_payload``.
     """
     with keeping_calls(session, call.key, [call.arguments], sponsored=call.is_sponsored, waits=session.waits) as sent:
         made = answer(session, sent[0], time.monotonic(), lambda receipt: fields(call.result(receipt)))
@@ -52,7 +52,7 @@ def write_call(session: Session, call: Call[T], fields: Callable[[T], dict[str, 
 
 
 def answer(session: Session, transaction: str, started: float, made: AnswerFields) -> Answer:
-    """Wait for a transaction's commit, unless the user does not want to, and return the answer.
+    """Wait for a transaction's commit, unless the user does not want to, and return the command's result.
 
     Raises:
         CareTraceError: the ledger refused it, or it was not committed in time; the error names the transaction.
@@ -61,7 +61,7 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
     if not session.waits:
         text = f"sent, not waited for: {transaction}"
         return Answer({"transaction": transaction, "status": "sent"}, text).said(
-            "The call is sent. It may not be on the ledger yet.",
+            "The transaction is sent. It may not be on the ledger yet.",
             f"see: caretrace ledger tx {short(transaction)}",
             mark=None,
         )
@@ -86,7 +86,7 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
 
 
 def reworded(done: Answer, sentence: Callable[[], str], *, keeps_fields: bool = False) -> Answer:
-    """Replace the general sentence and the fields of a committed call by a sentence that says more."""
+    """Replace the general sentence and the fields of a committed transaction by a sentence that says more."""
     if done.summary is None or "height" not in done.fields:
         return done  # It was only sent, or written to a file.
     text, general = done.summary
@@ -99,7 +99,7 @@ def reworded(done: Answer, sentence: Callable[[], str], *, keeps_fields: bool = 
 
 
 def awaiting_second(fields: Json, need: str, command: str) -> Answer:
-    """Answer that a call is in a file, and that it has a ``need`` which a second signer meets with a command."""
+    """Report that a transaction is in a file, and has a ``need`` that a second signer meets with ``command``."""
     return Answer(fields, f"{need}: {command}").said(f"Not in force yet: {need}.", command, mark=Mark.WARNING)
 
 

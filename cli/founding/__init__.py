@@ -1,1 +1,7 @@
-"""What ``found``, ``join`` and ``members invite`` share: the draft of a genesis, and the talk between hospitals."""
+"""Founds a network, or admits a hospital to one. ``found``, ``join`` and ``members invite`` share this.
+
+* ``ceremony``, ``admission``: the two protocols. ``meeting`` has their messages, and ``invitation`` starts them.
+* ``spoken_words``: the short authentication string that people compare by telephone.
+* ``draft``: the genesis file while founders sign it.
+* ``new_member``, ``first_vote``: create a home, start its node, and upgrade the new network.
+"""

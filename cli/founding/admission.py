@@ -1,6 +1,6 @@
 """A hospital and one member of a network exchange the hospital's card and an invite, and compare six words.
 
-The hospital listens and the member calls it. So a running node never accepts a stranger.
+The hospital listens and the member dials it. So a running node never accepts a stranger.
 """
 
 import secrets
@@ -22,7 +22,7 @@ _HOSPITAL, _MEMBER = "hospital", "member"
 
 
 def await_invite(me: Newcomer, *, yes: bool) -> bytes:
-    """Wait for a member's call, give it this hospital's card, and return its invite.
+    """Wait for a member to connect, give it this hospital's card, and return its invite.
 
     Raises:
         CareTraceError: the member has left, or the words were not confirmed.
@@ -54,7 +54,7 @@ def await_invite(me: Newcomer, *, yes: bool) -> bytes:
 def deliver_invite(
     invitation: Invitation, node_seed: bytes, proxy: Proxy | None, write_invite: Callable[[str], bytes]
 ) -> tuple[Card, bytes]:
-    """Call a hospital, and send it the invite for its name. Return its card and that invite.
+    """Dial a hospital, and send it the invite for its name. Return its card and that invite.
 
     Raises:
         CareTraceError: the hospital cannot be reached or has left, or the words were not confirmed.

@@ -35,7 +35,7 @@ from node.config import is_multiaddr
 from node.proxy import proxy_of
 
 _FETCH_S = 600.0
-"""How long the inviting hospital keeps the genesis ready for a founder whose line broke."""
+"""How long the inviting hospital keeps the genesis ready for a founder whose connection broke."""
 
 
 def host_founding(me: Newcomer, count: int, write_draft: Callable[[Sequence[Card]], Draft], *, yes: bool) -> Founded:
@@ -104,7 +104,7 @@ def _show_news(news: News) -> None:
 
 
 def _gather(meeting: Meeting, own: Hello, count: int) -> list[Hello]:
-    """Wait until all founders have come. One who leaves frees the seat."""
+    """Wait until all founders have connected. One who leaves frees their place."""
     hellos = {own.card.name: own}
     while len(hellos) < count:
         line, message = meeting.receive()
@@ -116,7 +116,7 @@ def _gather(meeting: Meeting, own: Hello, count: int) -> list[Hello]:
             meeting.lines.hang_up(line)
             continue
         elif objection := _objection(meeting, line, message.card, [each.card for each in hellos.values()]):
-            say(f"A caller was sent away: {objection}.")
+            say(f"A connection was refused: {objection}.")
             meeting.refuse(line, objection)
             continue
         else:
@@ -183,7 +183,7 @@ def _store(me: Newcomer, founded: Founded) -> None:
 
 
 def _hand_out(meeting: Meeting, founded: Founded, cards: Sequence[Card]) -> None:
-    """Send the genesis to all founders, also to those whose line broke and who call again."""
+    """Send the genesis to all founders, also to those whose connection broke and who reconnect."""
     lacking, meeting.deadline = set(meeting.names.values()), time.monotonic() + _FETCH_S
     meeting.tell_all(founded)
     try:

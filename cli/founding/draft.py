@@ -211,7 +211,7 @@ def draft_text(draft: Draft, **more: str) -> str:
 
 
 def draft_summary(draft: Draft) -> str:
-    """Return what people must read of a draft whose keys the words confirm."""
+    """Return what people must read of a draft whose keys the authentication words confirm."""
     body = draft.genesis.body
     lines = [f"The network {body.name} has {tolerance(len(draft.genesis.validators.validators), body.engine)}."]
     lines += [f"  {each.name}: {', '.join((*each.roles, *each.addresses))}" for each in body.members]
@@ -229,7 +229,7 @@ def _unusual_limits(draft: Draft) -> dict[str, int]:
 
 
 def tolerance(count: int, engine: EngineName = "pbft") -> str:
-    """Say how many of ``count`` validators must agree, may lie, and may be offline."""
+    """Say how many of ``count`` validators must agree, may be Byzantine, and may be offline."""
     if engine == "raft":
         needed = majority(count)
         words = f"{count} validators: {needed} must agree, {count - needed} may be offline"

@@ -1,7 +1,7 @@
 """Takes a network that was just founded to the newest protocol version, by ordinary votes of its founders.
 
-The genesis names an older version, so that older programs accept it. The founders' commands still have their
-organisation keys open, and vote as soon as their nodes run.
+The genesis names an older version, so that older releases accept it. The founders' commands still have their
+organisation keys unlocked, and vote as soon as their nodes run.
 """
 
 import time
@@ -33,7 +33,7 @@ _PATIENCE_S = 180.0
 
 
 def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
-    """Start a founder's node, take part in the first votes, and return the answer of its command."""
+    """Start a founder's node, take part in the first votes, and return the result of its command."""
     genesis, reasons = load_genesis(me.home), list[str]()
     body, in_force = genesis.body, genesis.body.version
     # Founders who have chosen another version than the usual one keep it.

@@ -1,4 +1,4 @@
-"""An invitation: one line of text that says where a command waits, who it is, and the secret that it asks for."""
+"""An invitation: one line of text with a listening command's address, its node key, and the secret it requires."""
 
 import base64
 import secrets

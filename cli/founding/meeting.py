@@ -1,4 +1,7 @@
-"""The messages of a founding or an admission over the network, and how a command waits for them."""
+"""The messages of a founding or an admission over the network, and how a command waits for them.
+
+Tags and field names are sent. In them, a "number" is a nonce, and a "promise" is the hash commitment to it.
+"""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -24,7 +27,7 @@ class _Message(msgspec.Struct, frozen=True, tag=True):
 
 
 class Hello(_Message, frozen=True, tag="Hello"):
-    """A hospital's card, and its promise of a random number. With ``votes``, its organisation key is at hand."""
+    """A hospital's card, and its commitment to a nonce. With ``votes``, its organisation key is at hand."""
 
     card: Card
     promise: _Digest
@@ -32,27 +35,27 @@ class Hello(_Message, frozen=True, tag="Hello"):
 
 
 class News(_Message, frozen=True, tag="News"):
-    """Who has come so far, and how many founders there will be."""
+    """Who has connected so far, and how many founders there will be."""
 
     present: tuple[_Text, ...]
     count: int
 
 
 class Terms(_Message, frozen=True, tag="Terms"):
-    """What the words will confirm, and the promises of all sides."""
+    """The content that the authentication words will confirm, and the nonce commitments of all sides."""
 
     content: bytes
     promises: dict[str, _Digest]
 
 
 class Numbers(_Message, frozen=True, tag="Numbers"):
-    """Random numbers that were promised, by name."""
+    """The revealed nonces, by participant."""
 
     numbers: dict[str, _Digest]
 
 
 class Consent(_Message, frozen=True, tag="Consent"):
-    """The words were the same. A founder adds its signature of the genesis."""
+    """The authentication words matched. A founder adds its signature of the genesis."""
 
     signature: bytes = b""
 
@@ -69,7 +72,7 @@ class Stored(_Message, frozen=True, tag="Stored"):
 
 
 class Stop(_Message, frozen=True, tag="Stop"):
-    """The meeting ends without a result: for all, or with ``is_refusal`` only for the caller who gets this."""
+    """The meeting ends without a result: for all, or with ``is_refusal`` only for the peer that gets this."""
 
     reason: _Text
     is_refusal: bool = False
@@ -81,29 +84,29 @@ _DECODER = msgspec.msgpack.Decoder(Message)
 
 
 class Lines(Protocol):
-    """What ``node.runtime.founding_connections.Lines`` offers, which commands load only when they need it."""
+    """The interface of ``node.runtime.founding_connections``, which commands load only when they need it."""
 
     def listen(self, addresses: Sequence[str]) -> None:
-        """Accept callers who know the secret."""
+        """Accept connections from peers that know the secret."""
 
     def call(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
-        """Open a line to the holder of a key."""
+        """Connect to the owner of a node key, and return the connection's id."""
 
     def send(self, line: int, message: bytes) -> None:
         """Send a message."""
 
     def hang_up(self, line: int) -> None:
-        """End a line."""
+        """Close a connection."""
 
     def receive(self, timeout_s: float) -> tuple[int, bytes | None]:
-        """Return a line and its next message, or None for its end."""
+        """Return (connection id, message). The message is None when the connection closes."""
 
     def leads_to(self, line: int, node_key: bytes) -> bool:
         """Tell whether the other end holds a key."""
 
 
 class Meeting:
-    """One side of a meeting. ``names`` has the lines of those who take part."""
+    """One side of a founding or an admission. ``names`` has the participants by connection id."""
 
     def __init__(self, lines: Lines) -> None:
         """Begin without participants."""
@@ -113,7 +116,7 @@ class Meeting:
         self._postponed: list[tuple[int, Message | None]] = []
 
     def send(self, line: int, message: Message) -> None:
-        """Send a message on one line."""
+        """Send a message on one connection."""
         self.lines.send(line, msgspec.msgpack.encode(message))
 
     def tell_all(self, message: Message) -> None:
@@ -122,22 +125,22 @@ class Meeting:
             self.send(line, message)
 
     def refuse(self, line: int, reason: str) -> None:
-        """Send a caller away."""
+        """Refuse a peer, and close its connection."""
         self.send(line, Stop(reason, is_refusal=True))
         self.lines.hang_up(line)
 
     def receive(self) -> tuple[int, Message | None]:
-        """Return a line and its next message; None if the line has ended, or the message is unreadable.
+        """Return (connection id, message). The message is None if it is unreadable, or the connection has closed.
 
         Raises:
-            CareTraceError: the time is over.
+            CareTraceError: the invitation has expired.
         """
         if self._postponed:
             return self._postponed.pop(0)
         try:
             line, data = self.lines.receive(self.deadline - time.monotonic())
         except TimeoutError:
-            raise stopped("the time for the invitation is over") from None
+            raise stopped("the invitation has expired") from None
         try:
             return line, None if data is None else _DECODER.decode(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -149,7 +152,7 @@ class Meeting:
     ) -> dict[str, M]:
         """Return the next message of each participant.
 
-        After the last one, a participant may lose the line and call again. ``receive`` reports that afterwards.
+        After the last one, a participant may disconnect and reconnect. ``receive`` reports that afterwards.
 
         Raises:
             CareTraceError: one has left, has stopped the meeting, or has sent something else.
@@ -163,8 +166,8 @@ class Meeting:
                 postponed.append((line, message))
             elif line not in self.names:
                 if isinstance(message, Hello):
-                    say(f"{message.card.name} was sent away: all seats are taken.")
-                self.refuse(line, "all seats are taken; ask who is on the list")
+                    say(f"{message.card.name} was refused: the list of participants is full.")
+                self.refuse(line, "the list of participants is full; ask who is on it")
             elif isinstance(message, kind):
                 collected[self.names[line]] = message
             elif isinstance(message, News):
@@ -186,7 +189,7 @@ class Meeting:
 
 @contextmanager
 def meeting_of(node_seed: bytes, secret: bytes) -> Iterator[Meeting]:
-    """Hold a meeting. If this side fails, the others learn why."""
+    """Open a session for a founding or an admission. If this side fails, the others learn why."""
     # Imported late, by name: it loads libp2p, which takes a second that no other command should spend.
     with import_module("node.runtime.founding_connections").Lines(node_seed, secret) as lines:
         meeting = Meeting(lines)
@@ -198,7 +201,7 @@ def meeting_of(node_seed: bytes, secret: bytes) -> Iterator[Meeting]:
 
 
 def compare_words(words: str, *, is_waived: bool) -> None:
-    """Let the people on the call compare the words.
+    """Let the people on the telephone compare the authentication words.
 
     Raises:
         CareTraceError: they differ.

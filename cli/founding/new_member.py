@@ -88,7 +88,7 @@ def home_options(function: Function) -> Function:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Newcomer:
-    """A home with its keys open. ``organisation_seed`` is None if that key is offline, or not needed."""
+    """A home with its keys unlocked. ``organisation_seed`` is None if that key is offline, or not needed."""
 
     home: Home
     config: Config
@@ -112,7 +112,7 @@ class Newcomer:
         Background.of_node(self.home).restart(["start", "--home", str(self.home.path), *unlock])
 
     def await_answer(self) -> None:
-        """Wait until the node that was just started answers, ready or not.
+        """Wait until the node that was just started responds, ready or not.
 
         Raises:
             CareTraceError: it does not.
@@ -168,7 +168,7 @@ def await_readiness(home: Home, patience_s: float = _READY_S) -> list[str]:
 
 
 def prepare(options: HomeOptions, *, signs: bool) -> Newcomer:
-    """Create the home unless it exists, and open its keys: with ``signs``, also the organisation's.
+    """Create the home unless it exists, and unlock its keys: with ``signs``, also the organisation's.
 
     Raises:
         CareTraceError: the home belongs to a network already, or differs from the options.

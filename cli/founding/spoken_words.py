@@ -1,7 +1,7 @@
-"""Turns what two sides have agreed on into six words that people compare by telephone.
+"""A short authentication string: six words that people compare by telephone to confirm what both sides received.
 
-Each side first promises a random number, and reveals it only when everything else is fixed. So nobody can search for
-two contents with the same words, and 48 bits are enough.
+Each side first commits to a nonce, and reveals it only when everything else is fixed. So nobody can search for two
+contents with the same words, and 48 bits are enough.
 """
 
 from collections.abc import Mapping
@@ -37,18 +37,18 @@ waffle walnut waterfall whistle window wizard yellow yogurt zebra zipper
 
 
 def promise_of(number: bytes) -> bytes:
-    """Return the promise to reveal a random number."""
+    """Return the hash commitment to a nonce."""
     return sha256(b"CARETRACE/promise/1" + number).digest()
 
 
 def words_of(content: bytes, promises: Mapping[str, bytes], numbers: Mapping[str, bytes]) -> str:
-    """Return the words for a content, and for the numbers that all sides have revealed.
+    """Return the authentication words for a content, and for the nonces that all sides have revealed.
 
     Raises:
-        CareTraceError: a number is missing, or is not the promised one.
+        CareTraceError: a nonce is missing, or does not match its commitment.
     """
     if {name: promise_of(number) for name, number in numbers.items()} != promises:
-        detail = "a random number is not the promised one; nothing was signed"
+        detail = "a participant's nonce does not match its commitment; nothing was signed"
         raise CareTraceError("founding.cheated", detail, exit_code=Exit.UNVERIFIED)
     digest = sha256(b"CARETRACE/words/1" + msgspec.msgpack.encode([content, sorted(numbers.items())])).digest()
     return " ".join(WORDS[byte] for byte in digest[:_SPOKEN])
