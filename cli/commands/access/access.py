@@ -1,6 +1,6 @@
 """``caretrace access``: lists requests to read a patient's records, confirms one, and shows who was logged in.
 
-``emergency`` has reading without consent.
+``emergency`` has break-glass access.
 """
 
 import time
@@ -46,7 +46,7 @@ from cli.times import SINCE, UP_TO
     },
 )
 def access() -> None:
-    """Who reads what: break-glass emergencies and their reviews, and the result of every request."""
+    """Access requests and their outcomes, break-glass access, and its review."""
 
 
 @access.command("confirm", example="caretrace access confirm a-mfrgg --as ben --node south")
@@ -95,7 +95,7 @@ def list_accesses(
     """List the results of all requests to read records: denied, permitted, served, received.
 
     A permit that was not served remains listed, with the time since when its custodian does not answer. Repeated
-    requests are one line with their number. The list includes emergencies and their reviews.
+    requests are one line with a count. The list includes emergencies and their reviews.
     """
     if (patient_name is None) is (practitioner_name is None):
         raise usage_error("choose --patient or --practitioner", "--patient PATIENT or --practitioner WHO")
@@ -119,7 +119,7 @@ def list_accesses(
         "RECORD",
         "CATEGORY",
         "PURPOSE",
-        "WHAT CAME OF IT",
+        "OUTCOME",
         "ID",
     ]
     silent = [
@@ -128,7 +128,7 @@ def list_accesses(
         if each.unreachable_since
     ]
     text = table(columns, rows, "the ledger has no request")
-    brief = table([columns[0], "WHO", "WHAT CAME OF IT", "ID"], map(_brief_row, rows), text)
+    brief = table([columns[0], "WHO", "OUTCOME", "ID"], map(_brief_row, rows), text)
     listed = Answer(fields, text, "\n".join(silent)).summarised(lambda: Summary(body=brief))
     listed = listed.listing(rows, f"Found {counted(sum(each.count for each in page.accesses), 'request')} to read.")
     return replace(listed, text=text + whom_to_ask(lines))
@@ -142,7 +142,7 @@ def _brief_row(row: list[object]) -> list[object]:
 
 
 def _folded(lines: Sequence[Json], folded_by: Sequence[str]) -> list[Json]:
-    """Combine lines that repeat each other on several pages, and order them by their last time."""
+    """Merge entries that repeat across pages, and order them by their last time."""
     folded: dict[object, Json] = {}
     for number, line in enumerate(lines):
         same = tuple(str(line.get(name)) for name in folded_by) if folded_by else number
@@ -198,8 +198,8 @@ def _access_words(each: AccessLine) -> str:
 def login(session: Session, thing: str) -> Answer:
     """Show who was logged in for a read or an emergency, where the hospital keeps the practitioner's key.
 
-    Only the practitioner's own hospital can do this, at its node. With --json the answer has the proof:
-    SHA-256 of key and said is the login on the ledger.
+    Only the practitioner's own hospital can do this, at its node. With --json the output has the proof:
+    the SHA-256 of its fields "key" and "said" equals the login commitment on the ledger.
     """
     # Imported late: reading a record does not need it.
     from node.hospital.access_log.login_journal import Proof, TokenClaims, find_proof
@@ -214,9 +214,9 @@ def login(session: Session, thing: str) -> Answer:
     on_the_ledger: bytes | None = getattr(transaction.arguments, "login", None)
     if on_the_ledger is None:
         raise CareTraceError(
-            "login.none", "nobody had logged in for this: the practitioner signed with a key of their own"
+            "login.none", "this access has no single sign-on login: the practitioner signed with their own key"
         )
-    # A node of release 0.5.0 writes plain entries. Only the node can open newer ones.
+    # Release 0.5.0 writes plaintext entries. Only the node can decrypt newer ones.
     proof = find_proof(home_of_node(session).logins_folder, on_the_ledger, ())
     try:
         proof = proof or session.node.get(LOGIN_PROOF.path(login=on_the_ledger.hex()), Proof)
@@ -224,7 +224,7 @@ def login(session: Session, thing: str) -> Answer:
         if error.exit_code != Exit.NOT_FOUND:
             raise
     if proof is None or proof.digest != on_the_ledger:
-        detail = f"{home_of_node(session).logins_folder} does not say who this was"
+        detail = f"{home_of_node(session).logins_folder} has no entry for this login"
         hint = "ask the practitioner's hospital; if that is this one, look for the files in its backups"
         raise CareTraceError("login.not_found", detail, exit_code=Exit.NOT_FOUND, hint=hint)
     said = msgspec.json.decode(proof.said, type=TokenClaims)

@@ -25,11 +25,14 @@ from cli.writing import write
     '--words "I see you on Monday and need your last blood tests" --as ben --node south',
 )
 @click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="Who is asked: name or DID.")
-@click.option("--purpose", "code", metavar="CODE", required=True, help="What for, such as TREAT.")
+@click.option("--purpose", "code", metavar="CODE", required=True, help="Purpose of use, such as TREAT.")
 @click.option("--category", "categories", metavar="CODE", multiple=True, help="Only these records.  [all]")
 @click.option("--until", "until_s", type=END, required=True, help="Until when you need them: a time, or 30d from now.")
 @click.option(
-    "--words", metavar="TEXT", required=True, help="Why; only the patient, the patient's hospital and you can read it."
+    "--words",
+    metavar="TEXT",
+    required=True,
+    help="Your reason. Only the patient, the patient's hospital and you can read it.",
 )
 @click.option("--as", "who", metavar="NAME", help="The practitioner who asks.  [the only key in the wallet]")
 @writing

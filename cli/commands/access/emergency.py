@@ -1,4 +1,4 @@
-"""``caretrace access emergency`` and its neighbours: opens, seconds, shows and reviews emergencies."""
+"""The break-glass commands of ``caretrace access``: open, co-sign, show and review emergencies."""
 
 import shlex
 import sys
@@ -83,7 +83,7 @@ from cli.writing import answer, awaiting_second, confirm_second, write, write_ca
 @click.option(
     "--words",
     metavar="TEXT",
-    help="What happened; only the patient and the informed members can read it. Asked for at a terminal. Programs must"
+    help="Justification. Only the patient and the informed members can read it. Asked for at a terminal. Programs must"
     " give it.",
 )
 @click.option(
@@ -136,7 +136,7 @@ def emergency(
 
 
 def _ask_what_happened() -> str:
-    """Ask a person for the reason in words. Programs are not asked, and need one from protocol version 1 on."""
+    """Prompt for the justification in a terminal. Scripts are not prompted; protocol version 1 on requires one."""
     said = ""
     while not said and sys.stdin.isatty():
         said = str(click.prompt("What happened", err=True)).strip()
@@ -144,25 +144,25 @@ def _ask_what_happened() -> str:
 
 
 def _with_linked_files(session: Session, told: Answer) -> Answer:
-    """Add the patient's other files that a hospital knows, because an allergy may be noted there."""
+    """Add the patient's linked charts to the output, because they may list an allergy."""
     if "case" not in told.fields:
         return told  # The user did not wait for the commit.
     try:
         found = linked_files(session, told.fields["case"])
     except CareTraceError as error:
         # The emergency is open, so an error here must not look as if it had failed.
-        return replace(told, text=f"{told.text}\n\nUnknown whether the patient has other files: {error.message}")
+        return replace(told, text=f"{told.text}\n\nUnknown whether the patient has other charts: {error.message}")
     lines = [f"{each.patient} at {each.member}" for each in found.linked]
     text = told.text
     if lines:
         text += f"\n\n{_OTHER_FILES}\n" + "\n".join(lines)
     if found.unanswered:
-        text += f"\n\nUnknown whether the patient has other files: {', '.join(found.unanswered)} did not answer."
+        text += f"\n\nUnknown whether the patient has other charts: {', '.join(found.unanswered)} did not answer."
     return replace(told, fields=told.fields | msgspec.to_builtins(found), text=text)
 
 
 _OTHER_FILES = (
-    "THE PATIENT HAS OTHER FILES. This emergency does not open them, and allergies may be noted there.\n"
+    "THE PATIENT HAS OTHER CHARTS. This emergency does not cover them, and they may list allergies.\n"
     "Open an emergency for each: caretrace access emergency --patient DID"
 )
 _ALREADY_OPEN = "you already have this open emergency, so nothing was sent; to open one more, add --another"
@@ -170,13 +170,13 @@ _ALREADY_OPEN = "you already have this open emergency, so nothing was sent; to o
 
 @click.command("review", cls=Verb, example="caretrace access review b-mfrgg --verdict justified --node north")
 @click.argument("case_id", metavar="CASE")
-@click.option("--verdict", required=True, type=click.Choice(["justified", "unjustified"]), help="What was found.")
+@click.option("--verdict", required=True, type=click.Choice(["justified", "unjustified"]), help="Result of the review.")
 @writing
 def review(session: Session, case_id: str, verdict: Any) -> Answer:
-    """Judge an emergency, for the node's member; this is the duty of its privacy officer.
+    """Review a break-glass access, as the privacy officer of the node's member.
 
     The patient's sponsor or a custodian judges it, never the member whose practitioner opened it. An emergency that was
-    judged unjustified gives no access any more. caretrace access cases --open lists those that wait.
+    judged unjustified gives no access any more. caretrace access cases --open lists pending reviews.
 
     Unjustified also means: this person needs a second hospital for each emergency until one of those is found
     justified, and their hospital needs one for its next emergency. This delays real emergencies too.
@@ -227,7 +227,7 @@ def _consequences(case: Emergency) -> str:
 )
 @click.option("--open", "is_open", is_flag=True, help="Only emergencies that wait for their review.")
 @click.option(
-    "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Rows at most."
+    "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
 @reading
 @concerned
@@ -278,13 +278,13 @@ def _case_row(session: Session, case: Emergency) -> list[object]:
     example="caretrace access show b-mfrgg --node north\ncaretrace access show b-mfrgg --as pia --node north",
 )
 @click.argument("thing", metavar="CASE|ACCESS", type=any_case)
-@click.option("--as", "who", metavar="NAME", help="Whose key opens the words of an emergency.  [the node's member]")
+@click.option("--as", "who", metavar="NAME", help="Whose key decrypts the justification.  [the node's member]")
 @signing
 @concerned
 def show(session: Session, thing: str, who: str | None) -> Answer:
-    """Show an emergency with its reason in words, or the result of one permit (a-...).
+    """Show an emergency with its justification, or the outcome of one permit (a-...).
 
-    The words open with the keys of the node's member, or with those of the patient (--as).
+    The justification is decrypted with the keys of the node's member, or with those of the patient (--as).
     """
     if thing.startswith(IdKind.ACCESS.letter):
         if who:
@@ -336,7 +336,7 @@ def _case_summary(session: Session, case: Emergency, opener: str) -> Summary:
 
 
 def _facts(session: Session, fields: Json) -> str:
-    """Write what is known of a permit or an emergency, with people's names if there are any."""
+    """Format the fields of a permit or an emergency, with people's names if there are any."""
     # The node names the actor's hospital first. People look for the permit or the emergency.
     names = sorted(fields, key=lambda name: name in ("hospital", "ask", "logged_in"))
     said = {name: fields[name] for name in names if name not in _SAID_IN_WORDS}
@@ -347,11 +347,11 @@ _SAID_IN_WORDS = (
     *("actor", "actor_name", "actor_role"),
     *("verdict_has_consequences", "justified_restores_trust", "practitioner_needs_second"),
 )
-_SEALED = "these keys do not open its words: they are for the patient (--as) and the members that were informed"
+_SEALED = "these keys cannot decrypt the justification: only the patient (--as) and the informed members can"
 
 
 def _open_words(session: Session, transaction: str, who: str) -> str | None:
-    """Open an emergency's words with a person's key, from the receipt that proves who wrote them."""
+    """Decrypt an emergency's justification with a person's key, from the receipt that proves its author."""
     from caretrace.keys.encryption import Words, find_words
 
     key = session.key(who)
