@@ -1,4 +1,4 @@
-"""``caretrace audit``: who saw what, when, why and under which consent, and the proof that no line is missing.
+"""``caretrace audit``: who saw what, when, why and under which consent, and the proof that no entry is missing.
 
 ``trail_forms`` writes a trail as a table, CSV or FHIR. ``caretrace.client.trail`` fetches and verifies it.
 """
@@ -69,7 +69,7 @@ _ALWAYS_SHOWN = {METHODS[name].action for name in ("access.emergency", "access.r
 
 
 def _kinds() -> dict[str, set[str]]:
-    """Return the actions of each kind, by the first word of the calls and events that they are declared with."""
+    """Return the actions of each kind, by the prefix of the methods and events that they are declared with."""
     declared = [(each.name, each.action) for each in METHODS.values()]
     declared += [(event.__struct_config__.tag, event.action) for event in get_args(Event) if event.action]
     kinds: dict[str, set[str]] = {kind: set() for kind in _NOUNS.values()}
@@ -114,7 +114,7 @@ _without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"
     },
 )
 def audit() -> None:
-    """Audit trails of accesses and changes; each line has a receipt."""
+    """Audit trails of accesses and changes; each entry has a receipt."""
 
 
 @audit.command(
@@ -126,10 +126,10 @@ def audit() -> None:
 @period
 @form
 @_without
-@click.option("--looks", is_flag=True, help="Show only who looked: through CareTrace, and in hospitals' own systems.")
-@click.option("--unfold", is_flag=True, help="Show each access of who looked, also those of programs and ward lists.")
+@click.option("--looks", is_flag=True, help="Show only access events, from CareTrace and hospitals' own systems.")
+@click.option("--unfold", is_flag=True, help="Show every access event, also of service clients and ward lists.")
 @click.option("--repeats", is_flag=True, help="Show instead how often permits were used again, from this member's log.")
-@click.option("--prove", is_flag=True, help="Verify each line, and prove that none is missing. Includes linked DIDs.")
+@click.option("--prove", is_flag=True, help="Verify each entry, and prove that none is missing. Includes linked DIDs.")
 @reading
 @concerned
 def patient(
@@ -144,20 +144,22 @@ def patient(
     prove: bool,
     **bounds: int | None,
 ) -> Answer:
-    """Show what happened to a patient, oldest first, and then who looked, newest first.
+    """Show a patient's audit trail, oldest first, and then who accessed their records, newest first.
 
     The second list has one row for each person and day. It covers linked DIDs, and the logs of the hospitals that have
-    records of the patient. Other hospitals answer only if the wallet has the key of the patient, or of who asks.
+    records of the patient. Other hospitals answer only if the wallet has the key of the patient, or the requester.
 
-    Without --prove, you rely on the node. With it, the exit code is 6 if a line differs from the ledger or from its
-    seal, or if it cannot be proved that no line of the trail is missing. That proof needs protocol version 3, and
+    Without --prove, you rely on the node. With it, the exit code is 6 if an entry differs from the ledger or from its
+    checkpoint, or if the trail cannot be proved complete. That proof needs protocol version 3, and
     covers the time since then.
     """
     if repeats and (prove or looks):
         other = "--prove" if prove else "--looks"
         raise usage_error(f"{other} cannot be combined with --repeats", "run the command once with each")
     if looks and (form == "fhir" or without):
-        raise usage_error("--looks has no FHIR form, and no --without", "--format table, json, csv or excel")
+        raise usage_error(
+            "--looks cannot be combined with --format fhir or --without", "--format table, json, csv or excel"
+        )
     query, did = between(**bounds), find_did(session, who)
     if repeats:
         return show_repeats(session, did, query, form)
@@ -176,7 +178,7 @@ def patient(
 
 
 def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
-    """Add who has taken over from the patient's hospitals, or wants to. One vote cannot write into every trail."""
+    """Add completed and proposed takeovers of the patient's hospitals. One vote cannot write to every trail."""
     try:
         found = person_of(session, did).successions or []
     except CareTraceError as error:
@@ -204,14 +206,14 @@ def _with_looks(
     unfold: bool,
     prove: bool,
 ) -> Answer:
-    """Add the one list to the answer about a trail. With ``--looks`` it replaces the trail's lines."""
+    """Add the access history to a trail's output. With ``--looks`` it replaces the trail's entries."""
     try:
         found = history.fetch(query, shown.fields["entries"], with_linked=not prove)
     except CareTraceError as error:
         # An earlier release lacks the route.
         if looks or error.code != "http.no_such_path":
             raise
-        return replace(shown, note=f"{shown.note}\nThis node has no list of who looked: {error}".strip())
+        return replace(shown, note=f"{shown.note}\nThis node does not support the access history: {error}".strip())
     if prove:
         history.check(found, query)
     if not looks:
@@ -262,16 +264,16 @@ def _trail_answer(
     del fields["next"]
     if not found.withheld:
         del fields["withheld"]
-    note = "Some records may be hidden from you. Their lines, and some others, are left out."
+    note = "Some records may be hidden from you. Their entries, and some others, are left out."
     answer = trail_answer(session, fields, form, columns)
     if form == "table":
         answer = answer.listing(
-            found.entries, f"Found {counted(len(found.entries), 'line')} of the trail, the oldest first."
+            found.entries, f"Found {counted(len(found.entries), 'entry', 'entries')} in the trail, the oldest first."
         )
     return replace(answer, note=note) if found.withheld else answer
 
 
-# --- What to look into ------------------------------------------------------------------------------------------------
+# --- Findings for privacy officers and auditors -----------------------------------------------------------------------
 
 
 @audit.command(
@@ -375,7 +377,7 @@ def _of_member(line: ShownLine, names: set[str], now: str) -> str | None:
     "caretrace audit network --from 30d --all --format csv --node west",
 )
 @period
-@click.option("--all", "is_whole", is_flag=True, help="Also list the lines without a problem.")
+@click.option("--all", "is_whole", is_flag=True, help="Also list the entries without a finding.")
 @form
 @reading
 def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int | None) -> Answer:
@@ -406,7 +408,7 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
 
 
 def _irregularity(line: ShownLine, now: str) -> str | None:
-    """Return what is wrong with a line, judged at the ledger's time ``now``."""
+    """Return what is wrong with an entry, judged at the ledger's time ``now``."""
     if line.outcome != "ok":
         return None
     if line.action == "read" and line.until and line.until < now:
@@ -427,7 +429,7 @@ def _findings_answer(
     empty: str,
     done: Iterable[tuple[str, str, int]] = (),
 ) -> Answer:
-    """Answer with the findings, and for people with the counts above them. ``done`` counts actions by outcome."""
+    """Return the findings; the table format shows counts above them. ``done`` counts actions by outcome."""
     counts, people = Counter(filter(None, (each["finding"] for each in entries))), _by_person(openings)
     fields = about | {"counts": counts, "emergencies_opened": msgspec.to_builtins(people), "entries": entries}
     told = trail_answer(session, fields, form, OF_FINDINGS, empty=empty)
@@ -444,7 +446,7 @@ def _findings_answer(
         table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
     ]
     told = replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
-    return told.headed(f"Found {counted(counts.total(), 'line') if counts else 'nothing'} to look into.")
+    return told.headed(f"Found {counted(counts.total(), 'entry', 'entries') if counts else 'nothing'} to look into.")
 
 
 # --- The accounting of disclosures ------------------------------------------------------------------------------------
@@ -476,7 +478,7 @@ _EXEMPTIONS = {
 
 
 class _Disclosure(msgspec.Struct, kw_only=True):
-    """One line of the accounting. With ``--all``, ``excluded`` names its exemption."""
+    """One entry of the accounting. With ``--all``, ``excluded`` names its exemption."""
 
     date: str
     recipient: str
@@ -591,7 +593,7 @@ def _trail_since(session: Session, did: str, from_s: int) -> TrailPage:
 
 
 def _handed_over(line: ShownLine) -> ShownLine | None:
-    """Return a line if it has handed data over. A copy at another member is for treatment, as the consent says.
+    """Return an entry if it disclosed data. A copy at another member is for treatment, as the consent says.
 
     An export counts too. The ledger does not say which custodians gave something, so it is listed for each.
     """
@@ -608,7 +610,7 @@ def _as_read(line: ShownLine) -> Json:
 
 
 def _exemption(line: ShownLine, unjustified: set[str], *, is_authorised: bool) -> str | None:
-    """Return the rule that exempts a reading, if there is one."""
+    """Return the rule that exempts a read, if there is one."""
     if line.actor == line.patient or line.for_:
         return "individual"
     if line.member == line.custodian:
@@ -656,7 +658,7 @@ def _address(session: Session, member: str) -> str:
 
 
 def _folded_disclosures(listed: list[_Disclosure]) -> Iterator[_Disclosure]:
-    """Combine the disclosures to one recipient for one purpose: the first, their number, and the date of the last one.
+    """Combine the disclosures to one recipient for one purpose: the first, their count, and the date of the last one.
 
     The rule permits this in (b)(3).
     """
@@ -700,7 +702,7 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
 # --- Showing a proved trail -------------------------------------------------------------------------------------------
 
 
-_SINGLY = "Each {}line has a valid receipt, but lines may be missing."
+_SINGLY = "Each {}entry has a valid receipt, but entries may be missing."
 
 
 def _proved_trail(session: Session, did: str, query: Query, form: str, without: frozenset[str]) -> Answer:
@@ -723,7 +725,7 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
     said = [_statement(session.wallet.shown(each), part) for each, part in trails.items()] + gaps
     said += trail_lines.newer_in(lines)
     if gaps:
-        said.append("So lines of this person may be missing.")
+        said.append("So entries of this person may be missing.")
     if trail.unchecked:
         said.append(f"Not checked, because the signed outcomes do not always have them: {', '.join(trail.unchecked)}.")
     columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
@@ -735,7 +737,7 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
         ("None is missing", Mark.GOOD) if trail.is_complete and is_proved else ("Others may be missing", Mark.WARNING)
     )
     return shown.followed_by(f"\n\n{words}").headed(
-        f"Verified {counted(len(lines), 'line')} of the trail. {verdict}.", mark
+        f"Verified {counted(len(lines), 'entry', 'entries')} of the trail. {verdict}.", mark
     )
 
 
@@ -747,14 +749,14 @@ def _statement(who: str, trail: VerifiedTrail) -> str:
     if trail.is_complete:
         return f"Proved: the trail of {who} is complete {until}."
     if trail.is_cut:
-        earlier = "\nThis node lacks the blocks of earlier lines. Ask the node of another member."
+        earlier = "\nThis node lacks the blocks of earlier entries. Ask the node of another member."
     else:
         earlier = "" if trail.proof.skipped else f"\n{_SINGLY.format('earlier ')}"
     if trail.since_ms is not None:
         return f"Proved: the trail of {who} is complete since {_moment(trail.since_ms)}, {until}.{earlier}"
     if trail.is_cut:
         return f"Nothing was proved about the trail of {who}.{earlier}"
-    return f"Proved: the trail of {who} has no line since protocol version 3 began, {until}.{earlier}"
+    return f"Proved: the trail of {who} has no entry since protocol version 3 began, {until}.{earlier}"
 
 
 def _moment(time_ms: int) -> str:

@@ -1,4 +1,4 @@
-"""``caretrace audit import``: brings the logs of the hospital's own systems into its own log."""
+"""``caretrace audit import``: imports the audit logs of the hospital's systems into its access log."""
 
 import os
 import time
@@ -53,7 +53,10 @@ _SHOWN_LINES = 10
 
 @dataclass(kw_only=True)
 class _LineSender:
-    """Sends accesses to the node, and notes its answers. A dry run continues if the node fails, and has ``failure``."""
+    """Sends access events to the node, and counts the results.
+
+    If the node fails in a dry run, it sets ``failure`` and continues.
+    """
 
     session: Session
     source: str
@@ -81,7 +84,7 @@ class _LineSender:
         except CareTraceError as error:
             if not self.dry_run:
                 raise
-            self.failure = f"The lines were not compared with the log: {error}"
+            self.failure = f"The entries were not compared with the log: {error}"
             return without_node
 
 
@@ -93,14 +96,14 @@ class _LineSender:
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--source", metavar="NAME", help="The system that wrote it, as named in config.toml.  [the only one]")
-@click.option("--dry-run", is_flag=True, help="Show the first lines and how many are new, but store nothing.")
+@click.option("--dry-run", is_flag=True, help="Show the first entries and how many are new, but store nothing.")
 @reading
 def import_log(session: Session, file: Path, source: str | None, dry_run: bool) -> Answer:
-    """Add the accesses in a log of the hospital's own record system to the access log.
+    """Import an audit log of the hospital's EHR into the access log.
 
     The file may have FHIR AuditEvents (JSON, NDJSON or XML), ATNA messages, or a table (CSV or xlsx), and may be packed
     with gzip. FILE may be a folder of such files. A table needs its columns in [log_sources] of config.toml, which
-    caretrace audit source proposes. Lines cannot be removed, so try --dry-run first.
+    caretrace audit source proposes. Entries cannot be removed, so try --dry-run first.
     Importing a file again adds nothing twice. Exit code 1 if an event was refused; all others are stored.
     """
     config = load_config(home_of_node(session), os.environ)
@@ -112,8 +115,8 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
     fields |= {"shortened": len(sender.shortened), "known_lines": None if sender.failure else sender.known}
     parts = [facts([("source", name), *_counts(report, dry_run=dry_run)])]
     if dry_run:
-        known = sender.failure or f"The log has {sender.known} of these {report.lines} lines already."
-        parts.append(preview(sender.first, config.log_sources, "the file has no lines"))
+        known = sender.failure or f"The log has {sender.known} of these {report.lines} entries already."
+        parts.append(preview(sender.first, config.log_sources, "the file has no entries"))
         parts.append(f"{known}\nNothing was stored: this was a dry run.")
     parts.append(refusal_table(report))
     notes += [f"{count} of the events have {doubt}" for doubt, count in report.doubts.items()]
@@ -121,14 +124,14 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
     exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
     note = "\n".join(filter(None, [*dict.fromkeys(notes), forms_note(sender.shortened), *failed]))
-    sentence = f"{'Dry run: read' if dry_run else 'Imported'} {counted(report.lines, 'line')} from {file}."
+    sentence = f"{'Dry run: read' if dry_run else 'Imported'} {counted(report.lines, 'entry', 'entries')} from {file}."
     return Answer(fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code).headed(
         sentence, Mark.GOOD
     )
 
 
 def refusal_table(report: Report) -> str:
-    """Write why events were refused; empty if none was."""
+    """Format the reasons why events were refused as a table; empty if none was."""
     rows = [[each.count, each.first, each.element, each.value, each.reason] for each in report.refusals]
     return table(("REFUSED", "FIRST AT", "ELEMENT", "VALUE", "WHY"), rows, "")
 
@@ -148,7 +151,7 @@ def _read_log(files: Sequence[Path], settings: LogSource, sender: _LineSender) -
                 progress.tell((before + part.position()) >> 10, sum(sizes) >> 10)
                 return sender.send(accesses, imported)
 
-            # With other settings a file gives other lines, so it is another delivery.
+            # With other settings a file gives other entries, so it is another delivery.
             key = sha256(msgspec.json.encode([digest, part.sheet, sender.source, settings])).digest()
             imported = ImportedFile(int.from_bytes(key[:6]) or 1, clean(f"{file.name} {part.sheet}"))
             intake = Intake(sender.source, counting, lambda: round(time.time() * 1000), sender.owners)
@@ -173,7 +176,7 @@ def _read_log(files: Sequence[Path], settings: LogSource, sender: _LineSender) -
 
 
 def _choose_source(config: Config, name: str | None) -> tuple[str, LogSource]:
-    """Return a source of the settings. Under a mistyped name, all lines would be added a second time."""
+    """Return a configured log source. Under a mistyped name, all entries would be added a second time."""
     sources = config.log_sources or {_DEFAULT_SOURCE: LogSource()}
     if name is None and len(sources) == 1:
         return next(iter(sources.items()))
@@ -184,7 +187,7 @@ def _choose_source(config: Config, name: str | None) -> tuple[str, LogSource]:
 
 
 def _counts(report: Report, *, dry_run: bool) -> Iterator[tuple[str, str]]:
-    yield "readable" if dry_run else "taken", f"{report.taken} events, which give {report.lines} lines"
+    yield "readable" if dry_run else "taken", f"{report.taken} events, which give {report.lines} entries"
     yield "repeated", f"{report.repeated} ({'within the file' if dry_run else 'the log has them already'})"
     yield "ignored", f"{report.ignored} (about no patient, such as logins)"
     if report.unplaced:
@@ -193,7 +196,7 @@ def _counts(report: Report, *, dry_run: bool) -> Iterator[tuple[str, str]]:
 
 
 def preview(accesses: Sequence[Access], sources: Mapping[str, LogSource], empty: str) -> str:
-    """Write a table of lines as they would be stored, with the times of the hospital that has these sources."""
+    """Format access log entries as they would be stored, in the time zone of the log sources."""
     zone = zone_of(zone_name(sources))
 
     def cells(access: Access) -> list[str]:

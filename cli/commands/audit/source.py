@@ -1,4 +1,4 @@
-"""``caretrace audit source``: looks at a file of a hospital's system, and proposes the settings that read it."""
+"""``caretrace audit source``: inspects an exported audit log, and proposes settings for its log source."""
 
 import json
 import os
@@ -40,7 +40,7 @@ _LINES_SHOWN = 5
 @click.argument("name")
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
-@click.option("--system", help="The system of patients' numbers.  [patient_number_system]")
+@click.option("--system", help="Identifier system of the MRNs.  [patient_number_system]")
 @click.option("--zone", help="The time zone of local times, such as Europe/Berlin.  [that of your other sources]")
 @click.option("--date-order", type=click.Choice(["dmy", "mdy", "ymd"]), help="How to read 01/02/2026.")
 @click.option("--write", is_flag=True, help="Add the settings to config.toml, unless an event was refused.")
@@ -57,8 +57,8 @@ def propose_source(
 ) -> Answer:
     """Propose the settings of a new source NAME of the access log, from a FILE that it has written.
 
-    The command recognises usual English and German titles, tries the first 2000 events, and shows some as lines. It
-    stores no line. Exit code 1 if the settings do not read them all.
+    The command recognises usual English and German column titles, tries the first 2000 events, and previews some. It
+    stores no entry. Exit code 1 if the settings do not read them all.
     """
     home, file = home_of_node(session), files_in(file)[0]
     config = load_config(home, os.environ)
@@ -81,19 +81,19 @@ def propose_source(
         with home.config_file.open("ab") as opened:
             opened.write(settings.encode())
     lines = preview(
-        accesses[:_LINES_SHOWN], {**config.log_sources, name: source}, "No event of this file gives a line."
+        accesses[:_LINES_SHOWN], {**config.log_sources, name: source}, "No event of this file gives an entry."
     )
     if is_written:
         step = f"Added to {home.config_file}. Restart the node, and run: caretrace audit import FILE --source {name}"
     elif report.refused or not report.lines:
         step = "Nothing was written. Give --system, --zone, --date-order or --column as the reasons say."
     else:
-        step = "Nothing was written. If these lines are right, repeat the command with --write."
+        step = "Nothing was written. If these entries are right, repeat the command with --write."
     fields = {"source": name, "settings": settings.strip(), "written": is_written, **msgspec.to_builtins(report)}
     text = "\n\n".join(filter(None, (settings.strip(), lines, refusal_table(report), step)))
     return Answer(
         fields, text, "\n".join(notes), exit_code=Exit.OK if report.lines and not report.refused else Exit.ERROR
-    ).said(f"These settings read {counted(report.lines, 'line')} from {file.name}.", body=text)
+    ).said(f"These settings read {counted(report.lines, 'entry', 'entries')} from {file.name}.", body=text)
 
 
 def _columns_of(file: Path, source: LogSource, named: Mapping[str, str]) -> dict[LogColumn, str | tuple[str, ...]]:
@@ -147,7 +147,7 @@ def _sample(file: Path, name: str, source: LogSource) -> tuple[Report, list[Acce
 
 
 def _as_toml(name: str, source: LogSource) -> str:
-    """Write a source's table. JSON's texts and lists are TOML's too."""
+    """Format a log source as a TOML table. JSON strings and arrays are valid TOML."""
     written = partial(json.dumps, ensure_ascii=False)
     lines = [f"{key} = {written(value)}" for key in ("system", "zone", "date_order") if (value := getattr(source, key))]
     if columns := ", ".join(f"{field} = {written(title)}" for field, title in source.columns.items()):
