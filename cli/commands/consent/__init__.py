@@ -1,1 +1,5 @@
-"""``caretrace consent``. Begin in ``consent.py``."""
+"""``caretrace consent``: a patient's consent directives.
+
+``consent`` has the command group, ``research`` the research rule, and ``follow`` resumes consents after a practitioner
+has changed hospital.
+"""

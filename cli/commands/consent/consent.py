@@ -270,7 +270,7 @@ def show(session: Session, consent_id: str, form: str) -> Answer:
 )
 @click.option("--to", "requester", metavar="WHO", required=True, help="Who would ask: a practitioner's name or DID.")
 @click.option("--record", metavar="RECORD", required=True, help="The record.")
-@click.option("--purpose", "code", metavar="CODE", help="What for, such as TREAT.")
+@click.option("--purpose", "code", metavar="CODE", help="Purpose of use, such as TREAT.")
 @click.option("--study", "study_id", metavar="STUDY", help="For this study, as its researcher.")
 @click.option(
     "--as", "--patient", "who", cls=OnePerson, metavar="NAME", help="Who asks; only the patient sees the reason."
@@ -321,7 +321,7 @@ def _advice(decided: answers.ReadCheck) -> str:
 
 
 def may_refuse(members: object) -> str:
-    """Warn that the holders of records may refuse what this node would permit; empty if none are named."""
+    """Format a warning that record holders may refuse what this node would permit; empty if none are named."""
     names = [str(name) for name in members] if isinstance(members, list) else []
     if not names:
         return ""
@@ -470,7 +470,7 @@ _REQUEST_COLUMNS = [
 def requests(
     session: Session, patient_name: str | None, practitioner_name: str | None, is_open: bool, who: str | None
 ) -> Answer:
-    """List who asks a patient for a consent, what for, and what was answered, the newest first."""
+    """List consent requests with their purpose and status, the newest first."""
     if (patient_name is None) is (practitioner_name is None):
         raise usage_error("choose --patient or --practitioner", "--patient PATIENT or --practitioner WHO")
     question = operations.RequestsQuestion(
@@ -498,14 +498,14 @@ def _request_row(session: Session, each: answers.ConsentRequest) -> list[object]
         *(each.request, each.status, session.wallet.shown(each.patient)),
         actor(session.wallet, each.practitioner, each.actor_name, each.actor_role),
         *(each.hospital or each.member, each.purpose, each.categories or "all"),
-        *(each.until, each.ends, each.words or "(sealed)"),
+        *(each.until, each.ends, each.words or "(encrypted)"),
     ]
 
 
 def _request_words(wallet: Wallet, each: answers.ConsentRequest) -> str:
     who = f"{actor(wallet, each.practitioner, each.actor_name, each.actor_role)} at {each.hospital or each.member}"
     what = f"{wallet.shown(each.patient)}'s {category_words(each.categories)}"
-    why = f'"{each.words}"' if each.words else "The reason is sealed."
+    why = f'"{each.words}"' if each.words else "The reason is encrypted."
     due = f" Answer by {when(each.ends)}." if each.status == "open" else ""
     return (
         f"{who} asks to read {what} for {PURPOSES.get(each.purpose, each.purpose)} until {when(each.until)}.{due} {why}"
@@ -560,7 +560,7 @@ def answer_request(
         end_s = END.convert(asked.until, None, None) if until_s is None else until_s
         grant, until = Grant(_requested_provision(asked, wanted, end_s), None, named), rfc3339(end_s * 1000)
     elif categories or until_s is not None:
-        raise usage_error("--category and --until are for a consent that is granted", "--grant")
+        raise usage_error("--category and --until require --grant", "--grant")
     arguments = AnswerRequest(IdKind.REQUEST.parse(request), grant)
     return write(
         session, key, "consent.answer", arguments, lambda committed: _answered(request, committed) | {"until": until}
@@ -616,7 +616,7 @@ def _hint(error: "FhirError") -> str | None:
     return {
         "fhir.more_than_rules": "keep the document, and give --rules-only",
         "fhir.unknown_reference": "say who it is, for example --refer Patient/17=pia --refer Organization/3=south",
-        "consent.purpose_empty": "say what for: --for-purpose TREAT",
+        "consent.purpose_empty": "give the purpose: --for-purpose TREAT",
     }.get(error.code)
 
 

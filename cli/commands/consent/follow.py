@@ -26,7 +26,7 @@ from cli.writing import write
 @signer_option
 @writing
 def follow(session: Session, practitioner: str | None, who: str | None, signer: str | None) -> Answer:
-    """Let a practitioner continue at their new hospital. Without a name, list who waits for this.
+    """Resume consents for a practitioner who changed hospital. Without a name, list such practitioners.
 
     When a practitioner changes hospital, the consents, care teams and delegations that name them are suspended until
     the patient agrees. Exclusions stay in force.

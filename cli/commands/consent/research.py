@@ -83,13 +83,14 @@ def set_rule(
     studies: tuple[str, ...],
     until_s: int | None,
 ) -> Answer:
-    """Permit a kind of research in advance, replacing the rule before.
+    """Permit a kind of research in advance, replacing the previous rule.
 
     It permits studies of this kind, or of a narrower one, that meet every modifier. Options that you leave out do not
     restrict it. You join matching studies at once, also those approved later, and leave those that no longer match.
     From protocol version 3 on, only you, your hospital and your delegates can read the rule.
 
-    Studies get no name, numbers or letters. If its ethics board agrees, a study gets the exact dates of your records.
+    Studies get no name, identifiers or letters. If its ethics board agrees, a study gets the exact dates of your
+    records.
     """
     rule = ResearchRule(
         permission=duo_term(permission),
@@ -137,7 +138,7 @@ def _set_sealed(session: Session, key: Key, rule: ResearchRule) -> Answer:
 
 
 def _check_rule(session: Session, rule: ResearchRule) -> None:
-    """Refuse what the ledger refuses in a public rule, because it cannot read a sealed one."""
+    """Validate a rule as the ledger validates a public one, because the ledger cannot read an encrypted rule."""
     from caretrace.protocol.refusals import REFUSALS
 
     def refuse(code: str, field: str, facts: dict[str, str] | None = None) -> CareTraceError:
@@ -206,7 +207,7 @@ def show_rule(session: Session, who: str) -> Answer:
     fields = research_of(session, parse_did(find_did(session, who)))
     found = as_answer(fields, PatientResearch)
     rule, studies, sealed = found.rule, found.studies, found.sealed
-    # Fetch all studies. Asking for the patient's own would tell the node what a sealed rule hides from it.
+    # Fetch all studies. Asking for the patient's own would tell the node what an encrypted rule hides from it.
     known = {each.study: each for each, _ in all_studies(session)} if rule or studies else {}
     described = [_about_study(known[each.study]) if each.study in known else {} for each in studies]
     fields |= {"studies": [each | {"about": its} for each, its in zip(fields["studies"], described, strict=True)]}
@@ -225,7 +226,7 @@ def show_rule(session: Session, who: str) -> Answer:
     shown = Answer(fields, text).said(sentence, body=terms, mark=None)
     if not sealed:
         return shown.followed_by(f"\n\n{table(columns, rows, 'takes part in no open study')}{about}")
-    # With a sealed rule, the trail has no lines for these times, and does not name the study of a withdrawal.
+    # With an encrypted rule, the trail has no entries for these times, and does not name the study of a withdrawal.
     rows = [[*row, each.time, each.pulled] for row, each in zip(rows, studies, strict=True)]
     empty = "takes part in no open study" if sealed.opened else "cannot tell the studies"
     left = [[each.study, each.time] for each in sealed.withdrawals]
