@@ -1,1 +1,4 @@
-"""``caretrace officer``. Begin in ``officer.py``."""
+"""``caretrace officer``: the privacy officer's tools.
+
+``officer`` has the command group. ``table_import`` imports the tables of staff, patients and encounters.
+"""

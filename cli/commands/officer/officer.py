@@ -1,4 +1,7 @@
-"""``caretrace officer``: a privacy officer's complaints, unusual accesses, signed reviews, and breaches."""
+"""``caretrace officer``: a privacy officer's complaints, unusual accesses, signed reviews, and breaches.
+
+A "look" in flags and JSON fields is a chart access: all access events of one user on one patient's data on one day.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -37,24 +40,24 @@ _GAPS = {
     "patient-address": "address: the patient's is not known",
     "no-encounters": "treatment: no table of encounters was imported",
     "staff-department": "treatment: the user's department is not known",
-    "encounters-old": "treatment, in part: the look is newer than the table of encounters",
+    "encounters-old": "treatment, in part: the access is newer than the table of encounters",
     "forgotten": "anything: the log has forgotten the patient",
 }
 _PROBLEMS = {
-    "signature": "its signature does not fit",
+    "signature": "its signature is invalid",
     "chain": "the review before it was changed or removed",
     "verdict": "a verdict was changed or removed",
 }
 _REASONS = {
-    "oneself": "own file",
+    "oneself": "own chart",
     "address": "same address",
     "street": "same street",
     "surname": "same surname",
     "team": "colleague of the same department",
     "colleague": "colleague",
-    "no-treatment": "no treatment, unlike their peers' looks",
+    "no-treatment": "no treatment, unlike their peers' accesses",
     "night": "at night, unlike their peers",
-    "long": "far more accesses than in their peers' looks",
+    "long": "far more accesses than their peers",
     "unlisted": "not in the table of staff",
 }
 _ZONE = "caretrace.officer.zone"
@@ -78,7 +81,7 @@ def _options(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return lambda function: with_options(function, *options)
 
 
-_by = click.option("--by", metavar="NAME", default="", help="Your name, for the notes.  [your login name]")
+_by = click.option("--by", metavar="NAME", default="", help="Your name, for the officers' log.  [your login name]")
 _form = click.option(
     "--format",
     "form",
@@ -88,7 +91,7 @@ _form = click.option(
     help="Output: csv for programs, excel for spreadsheets.",
 )
 _limit = click.option(
-    "--limit", type=click.IntRange(1, LISTED_MAX), default=200, show_default=True, help="Rows at most."
+    "--limit", type=click.IntRange(1, LISTED_MAX), default=200, show_default=True, help="Maximum rows."
 )
 _until = click.option("--until", "until_s", type=UP_TO, help="Up to this time; a day includes its end.  [now]")
 
@@ -98,7 +101,7 @@ def _from(default: str) -> Callable[[Any], Any]:
     return click.option("--from", "from_s", type=SINCE, required=not default, help=told)
 
 
-# The lines of some weeks take longer than most requests.
+# Scanning weeks of log entries takes longer than most requests.
 _SLOW = {name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "breach", "mistake")}
 
 
@@ -108,7 +111,7 @@ _SLOW = {name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "
     elsewhere={"import": "cli.commands.officer.table_import:import_table"},
 )
 def officer() -> None:
-    """For privacy officers: cases, complaints, reviews, breaches. The node notes each look."""
+    """For privacy officers: cases, complaints, reviews, breaches. The node logs each query."""
 
 
 def _zone() -> Zone:
@@ -131,11 +134,11 @@ def _ask(
 
 
 @officer.command(example="caretrace officer find Weiss --node north\ncaretrace officer find B-2026-17 --node north")
-@click.argument("words", metavar="NUMBER|NAME|COMPLAINT", nargs=-1, required=True)
+@click.argument("words", metavar="MRN|NAME|COMPLAINT", nargs=-1, required=True)
 @click.option("--born", default="", metavar="DATE", help="Only patients of this name who were born on this day.")
 @_options(_by, reading)
 def find(session: Session, words: Sequence[str], born: str, by: str) -> Answer:
-    """Find patients by hospital number, name, or the number of a complaint. They need no key.
+    """Find patients by MRN, name or complaint number. They need no key.
 
     The number that a patient's page shows for an access through CareTrace finds them too.
     """
@@ -150,7 +153,7 @@ def find(session: Session, words: Sequence[str], born: str, by: str) -> Answer:
         ]
         for each in found.patients
     ]
-    text = table(("NAME", "BORN", "NUMBERS", "DID", "COMPLAINTS"), rows, "nobody found")
+    text = table(("NAME", "BORN", "MRNS", "DID", "COMPLAINTS"), rows, "nobody found")
     return Answer(fields, text, "there are more: add the given name, or --born" * found.more).listing(
         rows, f"Found {counted(len(rows), 'patient')}."
     )
@@ -161,34 +164,34 @@ def _one_patient(session: Session, text: str, by: str) -> tuple[answers.KnownPat
     found = matches.patients
     if not found:
         raise CareTraceError(
-            "patient.not_found", f"no patient has the number, name or complaint {text!r}", exit_code=Exit.NOT_FOUND
+            "patient.not_found", f"no patient has the MRN, name or complaint {text!r}", exit_code=Exit.NOT_FOUND
         )
     if len(found) > 1:
         choices = "; ".join(f"{each.id} ({each.name or 'no name'}, {each.birth_date})" for each in found[:10])
-        raise usage_error(f"{text!r} fits several patients", f"give one of these: {choices}")
+        raise usage_error(f"{text!r} matches several patients", f"give one of these: {choices}")
     return found[0], fields["patients"][0]
 
 
 def _about(patient: answers.KnownPatient) -> str:
     complaints = [
-        ("complaint", f"{each.number}, noted {_day(each.time)} by {each.by}. {each.note}".strip())
+        ("complaint", f"{each.number}, recorded {_day(each.time)} by {each.by}. {each.note}".strip())
         for each in patient.complaints or ()
     ]
     numbers = [*map(number_words, patient.numbers)]
-    return facts([("patient", patient.name), ("born", patient.birth_date), ("numbers", numbers), *complaints])
+    return facts([("patient", patient.name), ("born", patient.birth_date), ("MRNs", numbers), *complaints])
 
 
 @officer.command(example="caretrace officer complaint B-2026-17 4712 --note 'suspects a neighbour' --node north")
 @click.argument("number")
 @click.argument("patient")
 @click.option("--note", default="", help="What the complaint is about.")
-@click.option("--replace", "replaces", is_flag=True, help="The number was noted for the wrong patient: move it.")
+@click.option("--replace", "replaces", is_flag=True, help="The number was recorded for the wrong patient: move it.")
 @click.option("--answered/--open", default=None, help="Take it out of the inbox, or put it back.")
 @_options(_by, reading)
 def complaint(
     session: Session, number: str, patient: str, note: str, by: str, replaces: bool, answered: bool | None
 ) -> Answer:
-    """Note the NUMBER of a complaint for a PATIENT, given by hospital number or name. It then finds the patient."""
+    """Record a complaint NUMBER for a PATIENT, given by MRN or name. That number then finds the patient."""
     whose = _one_patient(session, patient, by)[0].id
     noted, fields = _ask(
         session,
@@ -217,9 +220,9 @@ def complaints(session: Session, **asked: Any) -> Answer:
 
 
 @officer.command(example="caretrace officer patient B-2026-17 --for-patient --unfold --node north")
-@click.argument("words", metavar="NUMBER|NAME|COMPLAINT", nargs=-1, required=True)
+@click.argument("words", metavar="MRN|NAME|COMPLAINT", nargs=-1, required=True)
 @click.option("--line", default="", metavar="NUMBER", help="Only the access with this number on the patient's page.")
-@click.option("--unfold", is_flag=True, help="Show each access, also those of programs and ward lists.")
+@click.option("--unfold", is_flag=True, help="Show each access, also those of service clients and ward lists.")
 @click.option(
     "--for-patient", is_flag=True, help="To hand out: no complaints, and names of staff only as log_names says."
 )
@@ -234,7 +237,7 @@ def patient(
     for_patient: bool,
     **bounds: int | None,
 ) -> Answer:
-    """Show who has looked at a patient's data, in this hospital's systems and through CareTrace; newest first."""
+    """Show who has accessed a patient's data, in this hospital's systems and through CareTrace; newest first."""
     found, fields = _one_patient(session, " ".join(words), by)
     if for_patient:
         found.complaints = fields["complaints"] = []
@@ -255,14 +258,14 @@ def patient(
 
 
 def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
-    """Return the keys of the accounts that each text means. Namesakes must be told apart."""
+    """Return the keys of the accounts that each text matches. An ambiguous name is an error."""
     keys = []
     for text in people:
         found = _ask(session, operations.ACCOUNTS, by, text=text)[0].accounts or _in_wallet(session, text, by)
         names = {frozenset(plain_words(each.name)) for each in found}
         if len(names) > 1 or len({each.source for each in found}) < len(found):
             choices = "; ".join(f"{each.key} ({each.name or 'no name'})" for each in found[:10])
-            raise usage_error(f"{text!r} fits several people", f"give one or more of these: {choices}")
+            raise usage_error(f"{text!r} matches several people", f"give one or more of these: {choices}")
         keys += [each.key for each in found]
     return keys
 
@@ -304,8 +307,8 @@ def _day(text: str | None) -> str:
 
 def _scope(scope: answers.ListScope) -> str:
     period = f"from {_time(scope.from_)} to {_time(scope.until or scope.listed or None)}"
-    begin = period if scope.after_seal is None else f"after seal {scope.after_seal}"
-    return begin if scope.seal is None else f"{begin}, up to seal {scope.seal}"
+    begin = period if scope.after_seal is None else f"after checkpoint {scope.after_seal}"
+    return begin if scope.seal is None else f"{begin}, up to checkpoint {scope.seal}"
 
 
 def _visit(visit: answers.PatientVisit) -> list[object]:
@@ -351,7 +354,7 @@ def _cut(shown: int, total: int) -> str:
 @click.argument("people", metavar="WHO...", nargs=-1, required=True)
 @_options(_from("30 days ago"), _until, _limit, _form, _by, reading)
 def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> Answer:
-    """Show what somebody has looked at in the hospital's systems and read through CareTrace, and their searches.
+    """Show what somebody has accessed in the hospital's systems and read through CareTrace, and their searches.
 
     WHO is a name, an id in the log, or a DID. Accounts with the same name in other systems are included; ID@SOURCE
     means only that one.
@@ -364,9 +367,9 @@ def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> 
     parts = [
         facts([*(("account", _who(each)) for each in found.accounts), ("period", _scope(found.scope))]),
         table((*_VISIT, "ACTS"), ([*_visit(each), each.acts] for each in found.visits), "No access is listed."),
-        table(("SEARCHED", "TYPED", "EMERGENCY", "FOUND"), searches, "No search for a patient is noted."),
+        table(("SEARCHED", "TYPED", "EMERGENCY", "FOUND"), searches, "No search for a patient is logged."),
         _cut(len(searches), found.searches_total),
-        f"{found.searches_damaged} notes of searches are damaged." * bool(found.searches_damaged),
+        f"{found.searches_damaged} search log entries are damaged." * bool(found.searches_damaged),
     ]
     return _in_form(
         f"Found {counted(found.accesses, 'access', 'accesses')}.",
@@ -381,20 +384,20 @@ def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> 
 @officer.command(example="caretrace officer unusual --node north\ncaretrace officer unusual --from 1d --node north")
 @_options(_from("the last review; at first, 7 days ago"), _until, _limit, _form, _by, reading)
 def unusual(session: Session, form: str, **asked: Any) -> Answer:
-    """List the looks in the hospital's own systems that no treatment explains, the most unusual first.
+    """List chart accesses in the hospital's own systems that no treatment explains, the most unusual first.
 
-    A look is what one person did with one patient's data on one day. It is listed for the same surname, address or
-    street, a colleague, oneself, or no treatment. Programs and ward lists are left out. The answer says which checks
-    could not run, because caretrace officer import has not brought the data.
+    A chart access (LOOK) is all that one person did with one patient's data on one day. It is listed for the same
+    surname, address or street, a colleague, oneself, or no treatment. Service clients and ward lists are left out. The
+    output says which checks could not run, because their data was not imported with caretrace officer import.
     """
     found, fields = _ask(session, operations.UNUSUAL, **asked)
-    counts = {"looks": found.visits, "explained by a treatment": found.explained, "unusual": found.unusual}
+    counts = {"chart accesses": found.visits, "explained by a treatment": found.explained, "unusual": found.unusual}
     rows = [[each.look, each.reasons, *_visit(each), each.verdict] for each in found.looks]
     parts = [
         facts(
             [
                 ("list", found.list_id),
-                ("lines", _scope(found.scope)),
+                ("entries", _scope(found.scope)),
                 *counts.items(),
                 ("why", found.reasons or None),
             ]
@@ -408,22 +411,30 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
     ]
     note = "\n".join([*_gaps(found.gaps), _cut(len(rows), found.unusual)]).strip()
     return _in_form(
-        f"Unusual: {found.unusual:,} of {counted(found.visits, 'look')}.", fields, form, fields["looks"], parts, note
+        f"Unusual: {found.unusual:,} of {counted(found.visits, 'chart access', 'chart accesses')}.",
+        fields,
+        form,
+        fields["looks"],
+        parts,
+        note,
     )
 
 
 @officer.command(example="caretrace officer cases --node north\ncaretrace officer cases c3fa9c01b2 --node north")
 @click.argument("case", default="", metavar="[CASE]")
-@click.option("--looks", type=click.IntRange(1, LISTED_MAX), help="Looks of each case at most.  [20; of one CASE, all]")
+@click.option(
+    "--looks", type=click.IntRange(1, LISTED_MAX), help="Maximum chart accesses per case.  [20; of one CASE, all]"
+)
 @_options(_from("the last review; at first, 7 days ago"), _until, _limit, _by, reading)
 def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Answer:
-    """List suspicious accesses in the hospital's own systems as cases, the most serious first. A CASE shows its looks.
+    """List suspicious accesses in the hospital's own systems as privacy cases, the most serious first.
 
-    A case is one person's looks at relatives, neighbours or far more patients than their peers, or the looks at a
-    colleague or of many people at one patient. Give verdicts with caretrace officer review.
+    A case is one person's accesses to relatives, neighbours or far more patients than their peers, or the accesses to a
+    colleague or of many people to one patient. Give a CASE to see its chart accesses (LOOK). Give verdicts with
+    caretrace officer review.
     """
     found, fields = _ask(session, operations.CASES, case=case, looks=looks or (LISTED_MAX if case else 20), **asked)
-    counts: Json = {"looks": found.visits, "explained by a treatment": found.explained}
+    counts: Json = {"chart accesses": found.visits, "explained by a treatment": found.explained}
     counts |= {f"explained by the work of {each.department}": each.looks for each in found.services}
     counts |= {"cases": f"{found.total}, of which {found.open} are open"}
     rows = [
@@ -434,8 +445,8 @@ def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Answe
         for each in (found.cases[0].looks if case else ())
     ]
     parts = [
-        facts([("list", found.list_id), ("lines", _scope(found.scope)), *counts.items()]),
-        table(("CASE", "ABOUT", "WHY", "OPEN LOOKS", "DUE"), rows, "The checks that ran have found nothing."),
+        facts([("list", found.list_id), ("entries", _scope(found.scope)), *counts.items()]),
+        table(("CASE", "ABOUT", "WHY", "OPEN", "DUE"), rows, "The checks that ran have found nothing."),
         table(("LOOK", "TIME", *_VISIT[1:4], "STAYS", "WHY", "VERDICT"), of_case, ""),
         "\n".join(
             [
@@ -470,7 +481,7 @@ def _stays(look: answers.CaseLook) -> list[str]:
 
 
 def _gaps(gaps: dict[str, int]) -> Iterator[str]:
-    return (f"Not checked for {count} of the looks: {_GAPS.get(gap, gap)}." for gap, count in gaps.items())
+    return (f"Not checked for {count} of the chart accesses: {_GAPS.get(gap, gap)}." for gap, count in gaps.items())
 
 
 def _verdict(name: str, text: str) -> Callable[[Any], Any]:
@@ -480,20 +491,20 @@ def _verdict(name: str, text: str) -> Callable[[Any], Any]:
 @officer.command(
     example="caretrace officer review --unjustified 3fa9c01b2e 'her neighbour; no task' --by 'Ruth Meier' --node north"
 )
-@_verdict("justified", "The look was justified, and why.")
-@_verdict("unjustified", "The look was not justified, and why.")
-@_verdict("unclear", "The look was examined without a result, and what is still open.")
+@_verdict("justified", "The chart access was justified, and why.")
+@_verdict("unjustified", "The chart access was not justified, and why.")
+@_verdict("unclear", "The chart access was examined without a result, and what is still open.")
 @click.option("--note", default="", help="A note on the whole review. Name no patient: it cannot be removed.")
 @click.option("--list", "list_id", default="", metavar="ID", help="The list that you have reviewed.  [your newest]")
-@click.option("--keep-open", is_flag=True, help="Sign only these verdicts. The next list still has the other looks.")
+@click.option("--keep-open", is_flag=True, help="Sign only these verdicts. The next list still has the others.")
 @_options(_by, reading)
 def review(
     session: Session, note: str, list_id: str, keep_open: bool, by: str, **verdicts: Sequence[tuple[str, str]]
 ) -> Answer:
     """Sign that you have reviewed a list of cases or unusual accesses, with a verdict for each that you have examined.
 
-    LOOK may be a case: the verdict then covers all its looks. A review cannot be changed. A later one may give a look
-    another verdict. The next list begins where this one ended, unless you had chosen its period.
+    LOOK is the id of a chart access, or of a case to cover all its accesses. A review cannot be changed, but a later
+    one may give another verdict. The next list begins where this one ended, unless you had chosen its period.
     """
     findings = [operations.Judgement(look, name, why) for name in get_args(Verdict) for look, why in verdicts[name]]
     signed, fields = _ask(
@@ -513,10 +524,10 @@ def _review(review: answers.SignedReview) -> str:
         ("review", f"{review.number}, signed {_time(review.time)}"),
         ("by", f"{who.name} ({'logged in at the hospital' if who.logged_in else 'as stated at the node'})"),
         ("reviewed", _scope(review.scope)),
-        ("looks", f"{review.listed} unusual, {len(review.findings) + (review.forgotten or 0)} examined"),
+        ("chart accesses", f"{review.listed} unusual, {len(review.findings) + (review.forgotten or 0)} examined"),
         ("deleted", f"{review.forgotten} verdicts about forgotten patients" if review.forgotten else None),
         ("note", review.note or None),
-        ("ledger", "no seal has it yet" if review.sealed_in is None else f"in seal {review.sealed_in}"),
+        ("ledger", "in no checkpoint yet" if review.sealed_in is None else f"in checkpoint {review.sealed_in}"),
     ]
     rows = [
         [
@@ -538,15 +549,15 @@ def _review(review: answers.SignedReview) -> str:
 def reviews(session: Session, **asked: Any) -> Answer:
     """Check all signed reviews, and show them, the newest first. Exit code 6 if one was changed, added or removed.
 
-    From protocol version 3 on, the next seal puts each review on the ledger. Before that, only its digest on your
+    From protocol version 3 on, the next checkpoint puts each review on the ledger. Before that, only its digest on your
     printout shows if the newest review was removed, or replaced by somebody with the node's keys.
     """
     found, fields = _ask(session, operations.REVIEWS, **asked)
     if found.is_intact:
-        result = f"Reviews checked: {found.total}. They match their signatures, each other, and their seals."
+        result = f"Reviews checked: {found.total}. They match their signatures, each other, and their checkpoints."
     else:
         result = f"The reviews are NOT as they were signed. {found.mismatch or 'See CHANGED above.'}"
-    lost = "The log has lost seals, as after a restore. Reviews in them are missing." * found.lost_seals
+    lost = "The log has lost checkpoints, as after a restore. Reviews in them are missing." * found.lost_seals
     text = "\n\n".join(filter(None, [*map(_review, found.reviews), result, lost]))
     mark = Mark.BAD if not found.is_intact else Mark.WARNING if lost else Mark.GOOD
     return Answer(fields, text, exit_code=Exit.OK if found.is_intact else Exit.UNVERIFIED).headed(
@@ -564,7 +575,7 @@ def reviews(session: Session, **asked: Any) -> Answer:
 )
 @_options(_from(""), _until, _form, _by, reading)
 def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, **asked: Any) -> Answer:
-    """List whose data some people or programs have reached in a period, for the notice of a breach within 72 hours.
+    """List the patients whom some users or service clients accessed, for a breach notification within 72 hours.
 
     WHO is as for caretrace officer person. The formats csv and excel have one row for each patient, with the address.
     """
@@ -603,7 +614,7 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         facts(about),
         table(("KIND OF DATA", "PATIENTS"), ([each.kind, each.patients] for each in found.kinds), ""),
         table(
-            ("NAME", "BORN", "NUMBERS", "FIRST", "LAST", "ACCESSES", "DATA", "TREATED"),
+            ("NAME", "BORN", "MRNS", "FIRST", "LAST", "ACCESSES", "DATA", "TREATED"),
             rows,
             "No patient is listed.",
             minor=("FIRST", "LAST"),
@@ -641,14 +652,14 @@ def deliveries(session: Session, **asked: Any) -> Answer:
         for each in found.deliveries
     ]
     text = table(
-        ("DELIVERY", "SOURCE", "FILE", "IMPORTED", "DAYS", "NEW LINES", "MISTAKEN"),
+        ("DELIVERY", "SOURCE", "FILE", "IMPORTED", "DAYS", "NEW ENTRIES", "MISTAKEN"),
         rows,
         "no file is listed",
         minor=("DAYS",),
     )
     return Answer(
         fields, "\n".join([text, "", *map(delivered_days, found.coverage)]), _cut(len(rows), found.total)
-    ).headed(f"The log has lines from {counted(found.total, 'file')}.")
+    ).headed(f"The log has entries from {counted(found.total, 'file')}.")
 
 
 @officer.command(
@@ -656,15 +667,15 @@ def deliveries(session: Session, **asked: Any) -> Answer:
     "caretrace officer mistake --patient 4712 --line 9c01b2e773fa --reason 'Shared login' --node north"
 )
 @click.option("--delivery", default="", metavar="ID", help="A file, as caretrace officer deliveries lists it.")
-@click.option("--patient", "whose", default="", metavar="NUMBER|NAME", help="The patient of --line.")
-@click.option("--line", default="", metavar="NUMBER", help="One line, as caretrace officer patient --unfold lists it.")
+@click.option("--patient", "whose", default="", metavar="MRN|NAME", help="The patient of --line.")
+@click.option("--line", default="", metavar="NUMBER", help="One entry, as caretrace officer patient --unfold lists it.")
 @click.option("--reason", required=True, help="Why it is mistaken. Each patient concerned reads this, so name nobody.")
 @_options(_by, reading)
 def mistake(session: Session, delivery: str, whose: str, line: str, reason: str, by: str) -> Answer:
-    """Mark a line of the access log, or the lines of a delivery, as mistaken. A mark cannot be removed.
+    """Mark an access log entry, or all entries of a delivery, as mistaken. A mark cannot be removed.
 
-    Patients still see the line, with the mark and its reason. The officer's lists of cases, people and breaches leave
-    it out. Lines that another delivery has too are not marked with a delivery.
+    Patients still see the entry, with the mark and its reason. The officer's lists of cases, people and breaches leave
+    it out. Entries that another delivery has too are not marked with a delivery.
     """
     if bool(delivery) == bool(line) or bool(line) != bool(whose):
         raise usage_error("give either --delivery, or --patient and --line", "caretrace officer deliveries lists files")
@@ -672,16 +683,16 @@ def mistake(session: Session, delivery: str, whose: str, line: str, reason: str,
     done, fields = _ask(
         session, operations.MISTAKE, by, delivery=delivery, patient=patient, line="".join(line.split()), reason=reason
     )
-    own = f"{done.own} lines are your own looks, and were not marked: ask a deputy" * bool(done.own)
-    return Answer(fields, f"Lines marked as mistaken: {done.marked}. The next seal covers the marks.", own).said(
-        f"Marked {counted(done.marked, 'line')} as mistaken. The next seal covers the marks."
-    )
+    own = f"{done.own} entries are your own accesses, and were not marked: ask a deputy" * bool(done.own)
+    return Answer(
+        fields, f"Entries marked as mistaken: {done.marked}. The next checkpoint covers the marks.", own
+    ).said(f"Marked {counted(done.marked, 'entry', 'entries')} as mistaken. The next checkpoint covers the marks.")
 
 
 @officer.command(example="caretrace officer notes --from 7d --node north")
 @_options(_from("30 days ago"), _until, _limit, _by, reading)
 def notes(session: Session, **asked: Any) -> Answer:
-    """List what the privacy officers have looked at, the newest first."""
+    """List the privacy officers' own queries, the newest first."""
     found, fields = _ask(session, operations.NOTES, **asked)
     rows = [
         [
@@ -693,21 +704,21 @@ def notes(session: Session, **asked: Any) -> Answer:
         ]
         for each in found.notes
     ]
-    text = table(("TIME", "WHO", "LOGGED IN", "LIST", "ABOUT"), rows, "nothing is noted")
+    text = table(("TIME", "WHO", "LOGGED IN", "LIST", "ABOUT"), rows, "nothing is logged")
     return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).listing(
-        rows, f"Found {counted(len(rows), 'look')} by officers."
+        rows, f"Found {counted(len(rows), 'query', 'queries')} by officers."
     )
 
 
 @officer.command(example="caretrace officer signatures --from 7d --node north")
 @_options(_from("30 days ago"), _until, _limit, _by, reading)
 def signatures(session: Session, **asked: Any) -> Answer:
-    """List who had the hospital's key sign at the pages for staff, the newest first."""
+    """List the transactions that staff signed with the hospital's key on the staff pages, the newest first."""
     found, fields = _ask(session, operations.SIGNATURES, **asked)
     rows = [
         [_time(each.time), each.name, each.sub, each.office, each.method, each.transaction] for each in found.signatures
     ]
-    text = table(("TIME", "WHO", "ACCOUNT", "OFFICE", "CALL", "TRANSACTION"), rows, "nothing was signed")
+    text = table(("TIME", "WHO", "ACCOUNT", "STAFF ROLE", "METHOD", "TRANSACTION"), rows, "nothing was signed")
     return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).said(
         f"Found {counted(len(rows), 'signature')} made at the pages for staff in this period.",
         body=text if rows else "",

@@ -1,4 +1,4 @@
-"""``caretrace officer import``: brings in a hospital's tables of staff, patients and encounters."""
+"""``caretrace officer import``: imports a hospital's tables of staff, patients and encounters."""
 
 import os
 import time
@@ -52,10 +52,8 @@ _Refusals = dict[tuple[str, str], list[Any]]
 @click.argument("kind", type=click.Choice(list(KINDS)))
 @click.argument("file", type=click.Path(path_type=Path))
 @click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
-@click.option(
-    "--source", metavar="NAME", help="Read numbers and times like this source in config.toml.  [the only one]"
-)
-@click.option("--system", help="The system of patients' numbers.  [the source's, else patient_number_system]")
+@click.option("--source", metavar="NAME", help="Read MRNs and times like this source in config.toml.  [the only one]")
+@click.option("--system", help="Identifier system of the MRNs.  [the source's, else patient_number_system]")
 @click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="How to read 01/02/2026.  [the source's]")
 @click.option("--replace", "replaces", is_flag=True, help="Remove all earlier staff, or all earlier encounters.")
 @click.option("--dry-run", is_flag=True, help="Read the file and show its columns, but store nothing.")
@@ -83,7 +81,7 @@ def import_table(
         if isinstance(row, ListedPatient):
             places[row.number].append(where)
     for number in stored.refused:
-        # If a number has two rows, the node has stored the first and refused the second.
+        # If an MRN has two rows, the node has stored the first and refused the second.
         _refuse(refusals, where := places[number].pop(), _ANOTHER)
         del rows[where]
     listed = [[count, first, *why] for why, (count, first) in refusals.items()]
@@ -101,7 +99,7 @@ def import_table(
 def _source_of_table(
     config: Config, source: str | None, system: str | None, date_order: Literal["dmy", "mdy"] | None
 ) -> LogSource:
-    """Return how numbers and times are read. Encounters count by the day, so a missing zone does not matter."""
+    """Return how MRNs and times are read. Encounters count by the day, so a missing zone does not matter."""
     sources = config.log_sources
     if source is not None and source not in sources:
         raise usage_error(f"config.toml has no source {source!r}", f"its sources: {', '.join(sources) or 'none'}")
@@ -171,7 +169,7 @@ def _join_departments(rows: Sequence[TableRow]) -> list[TableRow]:
 
 
 def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replaces: bool) -> StoredTables:
-    """Store rows. Return the node's answers as one."""
+    """Store rows. Return the node's responses, merged."""
     refused, shortened, done = list[str](), list[str](), 0
     with Progress("stored", "rows") as progress:
         for batch in _batches(_by_birth(rows)):
@@ -184,7 +182,7 @@ def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replace
 
 
 def _by_birth(rows: Sequence[TableRow]) -> list[TableRow]:
-    """Sort patients, so that the node writes each day's list of births once. Rows of one number keep their order."""
+    """Sort patients, so that the node writes each day's list of births once. Rows of one MRN keep their order."""
     born = {each.number: each.person.birth_date for each in reversed(rows) if isinstance(each, ListedPatient)}
     return sorted(rows, key=lambda each: born[each.number] if isinstance(each, ListedPatient) else "")
 
