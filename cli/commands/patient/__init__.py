@@ -1,1 +1,5 @@
-"""``caretrace patient``. Begin in ``patient.py``."""
+"""``caretrace patient``: patients, their charts, and who acts for them.
+
+``patient`` has the command group. ``names`` handles demographics and MRNs, ``unclaimed`` patients without a key,
+``recover`` lost keys, and ``chart_holds`` freezes. ``export`` and ``close`` act on a whole chart.
+"""

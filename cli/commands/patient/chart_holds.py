@@ -1,4 +1,4 @@
-"""Commands for files that the wrong person may have: wrong claims, freezes, and files of namesakes."""
+"""Commands for charts that the wrong person may control: wrong claims, freezes, and possible matches."""
 
 from dataclasses import replace
 from functools import partial
@@ -30,28 +30,30 @@ from cli.layout import facts, printable, table
 from cli.options import reading, user_name
 from cli.summary import Mark, counted
 
-_patient = click.argument("patient", metavar="NUMBER|DID")
+_patient = click.argument("patient", metavar="MRN|DID")
 _reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
 
 
 @click.command("undo-claim", cls=Verb, example="caretrace patient undo-claim 4712 --reason 'false card' --node north")
-@click.argument("number", metavar="[SYSTEM|]NUMBER")
+@click.argument("number", metavar="[SYSTEM|]MRN")
 @_reason
-@click.option("--to", "who", metavar="PATIENT", help="The right patient, if they have a key.  [a new file without one]")
+@click.option(
+    "--to", "who", metavar="PATIENT", help="The right patient, if they have a key.  [a new chart without one]"
+)
 @reading
 def undo_claim(session: Session, number: str, reason: str, who: str | None) -> Answer:
-    """Take a file away from the wrong person who has claimed it: freeze it, and move its number and its records.
+    """Undo a claim by the wrong person: freeze the chart, and move its MRN and its records.
 
-    The right patient's list then shows who has read them. Consents, exclusions and guardians stay with the frozen file.
-    So do the records of other hospitals, until these move them too. If the command is interrupted, run it again.
+    The right patient's list then shows who has read them. Consents, exclusions and guardians stay with the frozen
+    chart. So do the records of other hospitals, until these move them too. If the command is interrupted, run it again.
     """
     undone, _ = ask(session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", user_name()))
     wish = partial(NumbersToMove, numbers=(undone.number,), patient=undone.patient, reason=reason, by=user_name())
-    # If the file has another number too, its undecided records may be the wrong person's own.
+    # If the chart has another MRN too, its undecided records may be the wrong person's own.
     moved = move(session, wish(all=not ask(session, MOVE_NUMBERS, wish(all=True, dry_run=True))[0].kept_numbers))
-    text = f"{facts([('frozen', undone.frozen), ('new file', undone.patient)])}\n\n{moved.text}"
+    text = f"{facts([('frozen', undone.frozen), ('new chart', undone.patient)])}\n\n{moved.text}"
     done = replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
-    return done.headed(f"The claim is undone, and the file that was claimed with {number} is frozen.", Mark.GOOD)
+    return done.headed(f"The claim is undone, and the chart that was claimed with {number} is frozen.", Mark.GOOD)
 
 
 @click.command("freeze", cls=Verb, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")
@@ -59,11 +61,11 @@ def undo_claim(session: Session, number: str, reason: str, who: str | None) -> A
 @_reason
 @reading
 def freeze(session: Session, patient: str, reason: str) -> Answer:
-    """Close a patient's file at once: nobody reads its records, not its owner, and not in an emergency.
+    """Freeze a patient's chart at once: nobody reads its records, not its owner, and not in an emergency.
 
-    Use it if the wrong person may have the file. Clinicians are told that records are missing. A freeze by the
-    patient's own hospital also closes the records of other hospitals. The file's owner can still see its list of
-    records and its trail, and sign calls.
+    Use it if the wrong person may have the chart. Clinicians are told that records are missing. A freeze by the
+    patient's own hospital also closes the records of other hospitals. The chart's owner can still see its list of
+    records and its trail, and sign transactions.
     """
     return _change(session, patient, reason, is_frozen=True)
 
@@ -73,7 +75,7 @@ def freeze(session: Session, patient: str, reason: str) -> Answer:
 @_reason
 @reading
 def unfreeze(session: Session, patient: str, reason: str) -> Answer:
-    """End this hospital's freeze of a file. Records that belong to another patient stay closed."""
+    """End this hospital's freeze of a chart. Records that belong to another patient stay closed."""
     return _change(session, patient, reason, is_frozen=False)
 
 
@@ -81,17 +83,17 @@ def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> 
     wish = FreezeChange(find_file(session, patient).patient, reason, is_frozen, user_name())
     found, _ = ask(session, CHANGE_FREEZE, wish)
     if is_frozen:
-        sentence = f"Froze the file of {patient}."
+        sentence = f"Froze the chart of {patient}."
     else:
-        sentence = f"The file of {patient} is not frozen by this hospital now."
-    return _freezes(found, "the file is not frozen", sentence)
+        sentence = f"The chart of {patient} is not frozen by this hospital now."
+    return _freezes(found, "the chart is not frozen", sentence)
 
 
 @click.command("freezes", cls=Verb, example="caretrace patient freezes --node north")
 @reading
 def freezes(session: Session) -> Answer:
-    """List the frozen files, and the members that have not heard of a freeze yet."""
-    return _freezes(ask(session, FREEZES, NoQuestion())[0], "no file is frozen")
+    """List the frozen charts, and the members that have not heard of a freeze yet."""
+    return _freezes(ask(session, FREEZES, NoQuestion())[0], "no chart is frozen")
 
 
 def _freezes(found: Freezes, if_none: str, change: str = "") -> Answer:
@@ -100,23 +102,23 @@ def _freezes(found: Freezes, if_none: str, change: str = "") -> Answer:
         [e.patient, e.time, e.member, printable(e.by or "-"), printable(e.reason or "-"), " ".join(e.not_told) or "-"]
         for e in found.freezes
     ]
-    heads = ["FILE", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
+    heads = ["CHART", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
     shown = Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
     brief = table([*heads[1:], heads[0]], [[*rest, file] for file, *rest in rows], "")
     files = {each.patient for each in found.freezes}
-    sentence = f"{counted(len(files), 'file is', 'files are')} frozen." if rows else f"{if_none.capitalize()}."
+    sentence = f"{counted(len(files), 'chart is', 'charts are')} frozen." if rows else f"{if_none.capitalize()}."
     return shown.said(change or sentence, body=brief, mark=Mark.GOOD if change else None)
 
 
 @click.command("other-files", cls=Verb, example="caretrace patient other-files 4712 --node south")
 @_patient
-@click.option("--separate", metavar="DID", help="Note that this file is another person's. Nobody can undo it.")
+@click.option("--separate", metavar="DID", help="Mark this chart as another person's. Nobody can undo it.")
 @click.option("--reason", help="How you know that. The hospital's node keeps it.")
 @reading
 def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> Answer:
-    """List the files that may be the same person's. Their exclusions apply to this one.
+    """List the charts that may be the same person's. Their exclusions apply to this one.
 
-    They fitted the same emergency's search, or their number has moved here. Separate two files only if you know that
+    They matched the same emergency search, or their MRN has moved here. Separate two charts only if you know that
     they belong to different people.
     """
     if (separate is None) is not (reason is None):
@@ -131,7 +133,7 @@ def other_files(session: Session, patient: str, separate: str | None, reason: st
         for each in found.files
     ]
     note = f"sensitive records stay closed until these hospitals answer: {', '.join(found.unanswered)}"
-    text = table(["FILE", "HOSPITAL", "SEPARATED"], rows, "no other file is known")
+    text = table(["CHART", "HOSPITAL", "SEPARATED"], rows, "no other chart is known")
     return Answer(msgspec.to_builtins(found), text, note if found.unanswered else "").listing(
-        rows, f"{counted(len(rows), 'other file')} may belong to this patient."
+        rows, f"{counted(len(rows), 'other chart')} may belong to this patient."
     )

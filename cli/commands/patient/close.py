@@ -1,4 +1,4 @@
-"""``caretrace patient close``: one step that closes a file, stops the copying into it, and asks for its erasure."""
+"""``caretrace patient close``: excludes all access to a chart, stops its EHR sync, and requests its erasure."""
 
 import shlex
 

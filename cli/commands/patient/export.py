@@ -1,4 +1,4 @@
-"""``caretrace patient export``: writes a patient's whole file to a folder."""
+"""``caretrace patient export``: writes a patient's whole chart to a folder."""
 
 import json
 import os
@@ -43,7 +43,7 @@ from cli.summary import Mark, counted
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet, line_in
 from node.hospital.access_log.entries import LogMismatchError
 
-# --- The exported file ------------------------------------------------------------------------------------------------
+# --- The exported chart -----------------------------------------------------------------------------------------------
 
 
 _OWN_REQUEST = "PATRQT"
@@ -56,10 +56,10 @@ _WITHHELD_WORDS = (
 
 
 class ExportedFile:
-    """The folder of one patient's file."""
+    """The folder of one patient's chart."""
 
     def __init__(self, session: Session, key: Key, patient: str, folder: Path) -> None:
-        """Write the file of ``patient`` (a DID) to an existing folder; ``key`` is the patient's, or a delegate's."""
+        """Write the chart of ``patient`` (a DID) to an existing folder; ``key`` is the patient's, or a delegate's."""
         self._session = session
         self._key = key
         self._patient = patient
@@ -73,7 +73,7 @@ class ExportedFile:
     def write_trail(self) -> VerifiedTrail:
         """Verify and write the patient's trail, with its proof if the network has one.
 
-        A delegate from whom something is hidden gets only the node's word for a part of it.
+        A delegate from whom something is hidden gets a part of the trail, without a proof.
         """
         (self._folder / _WITHHELD_FILE).unlink(missing_ok=True)
         try:
@@ -100,12 +100,12 @@ class ExportedFile:
         return found
 
     def write_repeats(self) -> int:
-        """Write the repeated openings in this node's log, with their proof; return how many there are.
+        """Write the repeated reads in this node's log, with their proof; return how many there are.
 
         The files from earlier exports at other hospitals stay.
 
         Raises:
-            CareTraceError: the node cannot show its log, or the log does not match its seals.
+            CareTraceError: the node cannot show its log, or the log does not match its checkpoints.
         """
         found = fetch_repeats(self._session, self._patient, {})
         pages = found.pages
@@ -117,7 +117,7 @@ class ExportedFile:
         return len(found.openings)
 
     def write_looks(self, lines: list[Json]) -> tuple[int, CareTraceError | None]:
-        """Write the one list of who looked, with the proofs of the hospitals' logs. ``lines`` is the verified trail.
+        """Write the access history, with the proofs of the hospitals' logs. ``lines`` is the verified trail.
 
         Return the number of its entries, and why a log could not be checked. The list says which ones were.
 
@@ -141,7 +141,7 @@ class ExportedFile:
             text = click.unstyle(answer_list(self._session, found, "table", is_unfolded=True).text)
         listed = found.fields
         for row in listed["looks"]:
-            # As in the trail, the line of a study's export names no patient. Released verifiers reject it otherwise.
+            # As in the trail, the entry of a study's export names no patient. Released verifiers reject it otherwise.
             row["entries"] = [
                 each | {"patient": None}
                 if (each["action"], each.get("patient")) == (EXPORT_ACTION, self._patient)
@@ -164,13 +164,13 @@ class ExportedFile:
         self._write_json("consents.fhir.json", {"resourceType": "Bundle", "type": "collection", "entry": resources})
 
     def write_research(self) -> None:
-        """Write the patient's research rule, open studies and withdrawals. If they are sealed, the trail lacks them."""
+        """Write the patient's research rule, open studies and withdrawals. If encrypted, the trail lacks them."""
         if is_sealing(self._session) and not self.is_withheld:
             self._session.open(self._key)
             self._write_json("research.json", research_of(self._session, parse_did(self._patient)))
 
     def write_gaps(self) -> list[RecordGap]:
-        """Have the hospitals copy the file from their EHRs. Write and return what is still missing then."""
+        """Have the hospitals sync the chart from their EHRs. Write and return the remaining gaps."""
         gaps = wait_for_ehrs(self._session, self._patient, **own_query(self._session, self._key, self._patient))
         (self._folder / _GAPS_FILE).unlink(missing_ok=True)
         if gaps:
@@ -271,7 +271,7 @@ _OFFLINE, _README = Path(__file__).parents[2] / "offline", "README.txt"
 )
 @signing
 def export_file(session: Session, who: str | None, patient: str | None, out: Path) -> Answer:
-    """Write a patient's whole file: records, consents, and the trail with the hospitals' signatures.
+    """Export a patient's whole chart: records, consents, and the trail with the hospitals' signatures.
 
     Each record is read with the patient's key, which appears in the trail like any reading. A README explains the
     files. If the command is interrupted, or a hospital cannot be reached, run it again: it fetches what is missing.
@@ -280,17 +280,17 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     did = find_did(session, patient) if patient else encode_did(key.did)
     if person_of(session, did).kind != "patient":
         raise usage_error(
-            f"{patient or key.name} is not a patient, and has no file", "--as PATIENT, or --patient PATIENT"
+            f"{patient or key.name} is not a patient, and has no chart", "--as PATIENT, or --patient PATIENT"
         )
     is_archive = out.suffix.lower() == ".zip"
     folder = out.with_name(f".{out.name}.unfinished") if is_archive else out
     folder.mkdir(mode=0o700, exist_ok=True)
     if (folder / _README).exists() and not (folder / "records.json").exists():
-        raise usage_error(f"{folder / _README} exists already, and is not of an export", "--out with a new folder")
+        raise usage_error(f"{folder / _README} exists, and is not part of an export", "--out with a new folder")
     file = ExportedFile(session, key, did, folder)
     gaps = file.write_gaps()
     records = file.write_records()
-    # Before the trail, so that the trail has the permit of each repeated opening.
+    # Before the trail, so that the trail has the permit of each repeated read.
     repeats, failure = _write_repeats(file)
     trail = file.write_trail()
     looks, unchecked = _write_looks(file, trail.lines)
@@ -347,7 +347,7 @@ def _trail_words(trail: VerifiedTrail) -> str:
 
 
 def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | None]:
-    """Return the number of repeated openings, or why they are missing. The patient gets the rest in any case."""
+    """Return the number of repeated reads, or why they are missing. The patient gets the rest in any case."""
     try:
         return file.write_repeats(), None
     except CareTraceError as error:
@@ -355,7 +355,7 @@ def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | Non
 
 
 def _write_looks(file: ExportedFile, lines: list[Json]) -> tuple[int | None, CareTraceError | None]:
-    """Return the number of entries in the list of who looked, and why it is missing or not checked."""
+    """Return the number of entries in the access history, and why it is missing or not checked."""
     try:
         return file.write_looks(lines)
     except CareTraceError as error:
@@ -363,7 +363,7 @@ def _write_looks(file: ExportedFile, lines: list[Json]) -> tuple[int | None, Car
 
 
 def _write_offline(session: Session, patient: str, folder: Path) -> None:
-    """Write what verifies the file without a node: genesis, the chain of epochs, the verifier; and the README."""
+    """Write what verifies the export without a node: genesis, the chain of epochs, the verifier; and the README."""
     pin = session.wallet.pin()
     assert pin is not None, "a verified receipt has pinned the network"
     write_private(folder / "genesis.json", pin.genesis.encode(), replace=True)

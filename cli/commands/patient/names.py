@@ -1,4 +1,7 @@
-"""Patients' names and numbers, which only their hospital's node stores: commands to set, find and correct them."""
+"""Commands to set, find and correct patients' demographics and MRNs, which only their hospital's node stores.
+
+"Number" in command names, flags and JSON fields means an MRN or another patient identifier.
+"""
 
 import sys
 from collections.abc import Sequence
@@ -59,14 +62,14 @@ _DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
     cls=Verb,
     example="caretrace patient name 4712 --given Pia --family Weiss --born 9.2.1951 --patient pia --node north",
 )
-@click.argument("number", metavar="[SYSTEM|]NUMBER")
+@click.argument("number", metavar="[SYSTEM|]MRN")
 @click.option("--given", default="", help="The given names.")
 @click.option("--family", default="", help="The family name.")
 @click.option("--born", default="", metavar="DATE", help="The birth date.")
 @click.option("--address", default="", help="The street and the town.")
-@click.option("--patient", "who", metavar="PATIENT", help="Link the number to this patient: name or DID.")
+@click.option("--patient", "who", metavar="PATIENT", help="Link the MRN to this patient: name or DID.")
 @click.option("--confirm", is_flag=True, help="It is the same person, although name or birth date differ.")
-@click.option("--replaces", default="", metavar="NUMBER", help="Remove this number, which was typed by mistake.")
+@click.option("--replaces", default="", metavar="MRN", help="Remove this MRN, which was typed by mistake.")
 @reading
 def name(
     session: Session,
@@ -79,7 +82,7 @@ def name(
     confirm: bool,
     replaces: str,
 ) -> Answer:
-    """Store a patient's name, birth date and address under the hospital's number.
+    """Store a patient's name, birth date and address under their MRN.
 
     The patient needs no key for this. What you leave out stays as it is. Imports and the gateway store names too.
     """
@@ -105,7 +108,7 @@ def name(
     def summary() -> Summary:
         patient = found.patient and session.wallet.shown(found.patient)
         known = number_words(found.number or "")
-        brief = {"born": found.birth_date, "address": found.address, "number": known, "patient": patient}
+        brief = {"born": found.birth_date, "address": found.address, "MRN": known, "patient": patient}
         body = facts((title, value or None) for title, value in brief.items())
         return Summary(f"This node knows the patient as {found.name or known}.", body=body)
 
@@ -117,12 +120,12 @@ def name(
     cls=Verb,
     example="caretrace patient find 4712 --node north\ncaretrace patient find 'Pia Weiss' --born 9.2.1951 --node north",
 )
-@click.argument("words", metavar="NUMBER|NAME", nargs=-1, required=True)
+@click.argument("words", metavar="MRN|NAME", nargs=-1, required=True)
 @click.option("--born", default="", metavar="DATE", help="The birth date. A search by name requires it.")
 @click.option("--everywhere", is_flag=True, help="In an emergency: ask all hospitals.")
 @reading
 def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) -> Answer:
-    """Find a patient of this hospital by number, or by name and birth date. The node notes each search.
+    """Find a patient of this hospital by MRN, or by name and birth date. The node logs each search.
 
     For --everywhere, a clinician must sign the request: --node https://NAME@HOST.
     """
@@ -130,7 +133,7 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     is_number = "|" in text or any(each.isdigit() for each in text)
     search = NameSearch(text if is_number else "", text if born or not is_number else "", born, everywhere, user_name())
     found, _ = ask(session, FIND_PATIENTS, search)
-    columns = ["NAME", "BORN", "NUMBER", "DID", "EXACT", *["HOSPITAL"] * everywhere]
+    columns = ["NAME", "BORN", "MRN", "DID", "EXACT", *["HOSPITAL"] * everywhere]
     rows = [
         [
             each.name,
@@ -151,19 +154,19 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
 
 
 @click.command("forget", cls=Verb, example="caretrace patient forget --patient pia --node north")
-@click.argument("number", metavar="[NUMBER]", default="")
-@click.option("--patient", "who", metavar="PATIENT", help="The patient, instead of a number: name or DID.")
-@click.option("--access-log", is_flag=True, help="Also remove their DID and numbers from the local access log.")
+@click.argument("number", metavar="[MRN]", default="")
+@click.option("--patient", "who", metavar="PATIENT", help="The patient, instead of an MRN: name or DID.")
+@click.option("--access-log", is_flag=True, help="Also remove their DID and MRNs from the local access log.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation of --access-log.")
 @reading
 def forget(session: Session, number: str, who: str | None, access_log: bool, yes: bool) -> Answer:
     """Remove a patient's name, birth date, address and e-mail address from this hospital's node.
 
-    The notes of searches lose the name too. Records and numbers stay. The next file with the patient's name stores it
+    The search log loses the name too. Records and MRNs stay. The next import with the patient's name stores it
     again. The other members keep an encrypted tombstone, so that no restoration or merger undoes this.
 
-    With --access-log, their lines in that log belong to nobody afterwards: neither the patient nor the privacy officer
-    can list or prove them. Check first that the law lets you do this.
+    With --access-log, their entries in that log belong to nobody afterwards: neither the patient nor the privacy
+    officer can list or prove them. Check first that the law lets you do this.
     """
     wish = NameToForget(number, (who and find_did(session, who)) or "")
     if access_log:
@@ -177,13 +180,13 @@ def forget(session: Session, number: str, who: str | None, access_log: bool, yes
 
 
 def _lasting(done: ForgottenName | ForgottenIds, fields: Json) -> str:
-    """Say how far a forget is protected against a restoration."""
+    """Say whether the removal would survive a restore from backup."""
     note = "older backups still have them"
     if kept_by := done.kept_by:
         note += f", but a restoration removes them again. The tombstone is kept by {printable(', '.join(kept_by))}"
     elif "kept_by" in fields:  # Older nodes have no tombstones.
         note += ", and no other member has the tombstone yet: make a backup now, or a restoration may bring them back"
-    return note + "; the node is still removing them from the notes of searches" * (not done.searches_done)
+    return note + "; the node is still removing them from the search log" * (not done.searches_done)
 
 
 def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool) -> Answer:
@@ -204,15 +207,15 @@ def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool
     fields |= {"forgotten_in_log": log.forgotten}
     fields |= {name: of_log[name] for name in ("kept_by", "searches_done") if name in of_log}
     return Answer(fields, text + ", ".join(log.ids), _lasting(log, of_log)).said(
-        f"Removed any name, birth date and address. The access log has forgotten {counted(log.forgotten, 'number')}.",
+        f"Removed any name, birth date and address. The access log has forgotten {counted(log.forgotten, 'id')}.",
         *map(number_words, log.ids),
     )
 
 
 @click.command("searches", cls=Verb, example="caretrace patient searches --number 4712 --node north")
-@click.option("--number", help="Only searches that showed the patient with this number.")
-@click.option("--from", "first", type=_DAY, metavar="DAY", help="The hospital's first day.  [30 days before the last]")
-@click.option("--to", "last", type=_DAY, metavar="DAY", help="The hospital's last day.  [today]")
+@click.option("--number", help="Only searches that showed the patient with this MRN.")
+@click.option("--from", "first", type=_DAY, metavar="DAY", help="First day, in local time.  [30 days before the last]")
+@click.option("--to", "last", type=_DAY, metavar="DAY", help="Last day, in local time.  [today]")
 @reading
 def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> Answer:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
@@ -231,7 +234,7 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
         for each in found.searches
     ]
     notes = [
-        f"{found.damaged} notes are damaged" * bool(found.damaged),
+        f"{found.damaged} search log entries are damaged" * bool(found.damaged),
         "there are more: choose fewer days" * found.more,
     ]
     text = table(["TIME", "WHO", "OF", "TYPED", "EMERGENCY", "FOUND"], rows, "no searches")
@@ -240,11 +243,11 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
     )
 
 
-# --- Numbers ----------------------------------------------------------------------------------------------------------
+# --- MRNs -------------------------------------------------------------------------------------------------------------
 
 
 class Comparison(NamedTuple):
-    """Notes for the user, whether nobody has confirmed that the file is about this patient, and the stored numbers."""
+    """The result of matching an input file to a patient: notes, whether it is unconfirmed, and the stored MRNs."""
 
     notes: list[str]
     is_unconfirmed: bool
@@ -253,9 +256,9 @@ class Comparison(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilePatient:
-    """What a file says about its patient.
+    """The patient identity that an input file states.
 
-    ``person`` describes the patient to people, and ``numbers`` are the patient's numbers: ``system|value``. ``traits``
+    ``person`` describes the patient to people, and ``numbers`` are the patient's MRNs: ``system|value``. ``traits``
     are its Patient resources with only names and birth dates. ``merged_ids`` name Patients that were merged with them.
     """
 
@@ -268,7 +271,7 @@ class FilePatient:
 def compare_patient(
     session: Session, patient: str, who: str, bundle: FilePatient, confirm: str | None, *, keep: bool
 ) -> Comparison:
-    """Check that the file is about the right patient, and store their numbers.
+    """Check that the file is about the right patient, and store their MRNs.
 
     Raises:
         CareTraceError: it is about somebody else, or nobody has confirmed the patient.
@@ -276,7 +279,7 @@ def compare_patient(
     if confirm and confirm not in {number.partition("|")[2] for number in bundle.numbers}:
         raise CareTraceError("patient.another", f"the file is about {bundle.person}, not about {confirm}")
     if not bundle.numbers:
-        note = f"the file gives its patient no number, so it was not compared with {who}: {bundle.person}"
+        note = f"the file has no MRN, so it was not compared with {who}: {bundle.person}"
         return Comparison([note], is_unconfirmed=True)
     is_confirmed = confirm is not None
     numbers = [each for each in bundle.numbers if not is_did(each.partition("|")[2])]
@@ -287,14 +290,14 @@ def compare_patient(
         return Comparison([], is_unconfirmed=not is_confirmed)
     try:
         if bundle.merged_ids and not is_confirmed:
-            # Beside a known number, ids do not count. But a merge must not join two patients unnoticed.
+            # Beside a known MRN, ids do not count. But a merge must not join two patients unnoticed.
             _ask_numbers(session, patient, bundle.merged_ids)
         standing = _ask_numbers(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed).standing
     except CareTraceError as error:
         if error.code == "patient.another":
             command = f"caretrace patient move-number {quote(numbers[0])} --to {who} --reason TEXT --dry-run"
-            error.hint = f"check the file; if all earlier files with this number were about {who} too, run: {command}"
-            error.hint += "; if several people share the number, set patient_identifier_systems"
+            error.hint = f"check the file; if all earlier files with this MRN were about {who} too, run: {command}"
+            error.hint += "; if several people share the MRN, set patient_identifier_systems"
         if error.code != "patient.unconfirmed":
             error.message = f"{error.message}: it is about {bundle.person}, not about {who}"
             raise
@@ -305,7 +308,7 @@ def compare_patient(
     notes = []
     if standing != "known":
         notes.append(f"the file is about {bundle.person}; this hospital now knows {who} by that")
-        doubt = "" if standing == "first" else f"this hospital has other numbers of {who}"
+        doubt = "" if standing == "first" else f"this hospital has other MRNs of {who}"
         is_confirmed = is_confirmed or _confirm_patient(who, bundle, doubt)
         if not is_confirmed:
             notes.append(
@@ -313,7 +316,9 @@ def compare_patient(
             )
     ignored = _ask_numbers(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed, keep=True).ignored
     if ignored and all(each in ignored or each.startswith("|") for each in numbers):
-        notes.append(f"no number in the file identifies a patient at this hospital: {printable(', '.join(ignored))}")
+        notes.append(
+            f"no identifier in the file identifies a patient at this hospital: {printable(', '.join(ignored))}"
+        )
     return Comparison(notes, standing != "known" and not is_confirmed, numbers)
 
 
@@ -326,7 +331,7 @@ def _ask_numbers(
     is_confirmed: bool = False,
     keep: bool = False,
 ) -> NumberComparison:
-    """Return how the numbers of a file stand to a patient. Names go in the body, because addresses may be logged."""
+    """Compare a file's MRNs with a patient's. Names go in the body, because URLs may be logged."""
     flags = {"confirmed": "true" if is_confirmed else None, "keep": "true" if keep else None}
     body = {"people": traits, "same_person": is_confirmed, "by": user_name()}
     return session.node.post(
@@ -337,7 +342,7 @@ def _ask_numbers(
 def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool = True) -> bool:
     """Ask at a terminal; return whether somebody has confirmed who the patient is.
 
-    Without a ``doubt``, a script needs no confirmation. With one, it has to name the number.
+    Without a ``doubt``, a script needs no confirmation. With one, it has to name the MRN.
     """
     # A program that reads the output would never see the question.
     is_seen = may_ask and sys.stdin.isatty() and sys.stderr.isatty() and not wants_json()
@@ -363,13 +368,13 @@ def _number_to_confirm(bundle: FilePatient) -> str:
     example="caretrace patient move-number 'urn:oid:2.999.1|4711' --to pia --reason typo --dry-run --node north\n"
     "caretrace patient move-number 'urn:oid:2.999.1|4711' --to pia --reason typo --node north",
 )
-@click.argument("numbers", metavar="NUMBER...", nargs=-1, required=True)
+@click.argument("numbers", metavar="MRN...", nargs=-1, required=True)
 @click.option("--to", "who", metavar="PATIENT", required=True, help="The right patient: name or DID.")
 @click.option("--reason", required=True, help="Why the link was wrong. The hospital's node keeps it.")
 @click.option("--by", metavar="NAME", help="Who has decided it.  [your account]")
-@click.option("--only", is_flag=True, help="Leave the other numbers that came in the same files.")
+@click.option("--only", is_flag=True, help="Leave the other MRNs that came in the same files.")
 @click.option("--record", "records", metavar="RECORD", multiple=True, help="Move this undecided record too.")
-@click.option("--all", "is_all", is_flag=True, help="Move all undecided records too, and renumbered or merged numbers.")
+@click.option("--all", "is_all", is_flag=True, help="Move all undecided records too, and renumbered or merged MRNs.")
 @click.option("--dry-run", is_flag=True, help="Show what would move; change nothing.")
 @reading
 def move_number(
@@ -383,12 +388,12 @@ def move_number(
     is_all: bool,
     dry_run: bool,
 ) -> Answer:
-    """Give a number of the hospital to the right patient, with the records that came by it.
+    """Move an MRN to the right patient, with the records that were ingested under it.
 
-    Each record is added to the right patient with its categories, dates and labels, and withdrawn from the wrong one.
-    A record is undecided, and stays, if the node cannot tell by which number it came. You can repeat the command.
+    Each record is added to the right patient with its categories, dates and labels, and withdrawn from the wrong one. A
+    record is undecided, and stays, if the node cannot tell under which MRN it came. You can repeat the command.
 
-    Write SYSTEM|NUMBER if the number is not the hospital's own, or if several systems have it.
+    Write SYSTEM|MRN if the MRN is not the hospital's own, or if several identifier systems have it.
     """
     wish = NumbersToMove(
         numbers=numbers,
@@ -416,18 +421,18 @@ def move(session: Session, wish: NumbersToMove) -> Answer:
     rows += [[each.record, f"not moved: {each.why}"] for each in done.refused]
     said = {"would move" if wish.dry_run else "moved": done.numbers, "stay with the other patient": done.kept_numbers}
     text = facts(
-        (f"numbers that {name}", printable(" ".join(map(number_words, each))) or None) for name, each in said.items()
+        (f"MRNs that {name}", printable(" ".join(map(number_words, each))) or None) for name, each in said.items()
     )
     notes = ["check the undecided records; to move them, add --record RECORD or --all"] if done.undecided else []
     if done.kept_numbers:
-        notes.append("the records of the numbers that stay are not moved; if these are wrong too, move them as well")
+        notes.append("the records of the MRNs that stay are not moved; if these are wrong too, move them as well")
     if others := _possible_files(session, done.patient):
         notes.append(
             f"the exclusions of {', '.join(others)} apply to this patient too; if that is another person, "
             f"run caretrace patient other-files {done.patient} --separate DID --reason TEXT"
         )
     verb, count = ("Would move", len(done.left)) if wish.dry_run else ("Moved", len(done.moved))
-    sentence = f"{verb} {counted(len(done.numbers), 'number')} and {counted(count, 'record')}."
+    sentence = f"{verb} {counted(len(done.numbers), 'MRN')} and {counted(count, 'record')}."
     return Answer(
         msgspec.to_builtins(done) | {"dry_run": wish.dry_run},
         f"{text}\n\n{table(['RECORD', 'NOW'], rows, 'no records to move')}".lstrip(),
@@ -440,19 +445,19 @@ def _possible_files(session: Session, patient: str) -> list[str]:
     try:
         found, _ = ask(session, OTHER_FILES, OfPatient(patient))
     except CareTraceError as error:
-        if error.code != "http.no_such_path":  # A node of 0.6.0 knows no other files.
+        if error.code != "http.no_such_path":  # A node of 0.6.0 knows no other charts.
             raise
         return []
     return [each.patient for each in found.files if each.separated_by is None]
 
 
 @click.command("show-number", cls=Verb, example="caretrace patient show-number 'urn:oid:2.999.1|4711' --node north")
-@click.argument("number", metavar="NUMBER")
+@click.argument("number", metavar="MRN")
 @reading
 def show_number(session: Session, number: str) -> Answer:
-    """Show whose number this is, and who has moved it and why.
+    """Show whose MRN this is, and who has moved it and why.
 
-    Write SYSTEM|NUMBER if the number is not the hospital's own, or if several systems have it.
+    Write SYSTEM|MRN if the MRN is not the hospital's own, or if several identifier systems have it.
     """
     trace, fields = ask(session, NUMBER_HISTORY, OneNumber(number))
     rows = [[each.time, each.from_, each.to, each.by, each.reason] for each in trace.moves]

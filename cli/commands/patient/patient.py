@@ -72,7 +72,7 @@ _SECTIONS = {
     "Keys and hospitals": ("recover", "link", "links", "unlink", "choose-hospital"),
     "Rights over the data": ("export", "close", "forget"),
     "Patients without a key": ("claim", "confirm-claim", "checks", "object", "objections"),
-    "Files of the wrong person": ("undo-claim", "freeze", "unfreeze", "freezes", "other-files"),
+    "Charts of the wrong person": ("undo-claim", "freeze", "unfreeze", "freezes", "other-files"),
 }
 
 
@@ -107,14 +107,14 @@ def patient() -> None:
 
 @patient.command("register", example="caretrace patient register --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="The patient's name in the wallet.  [the only key in it]")
-@click.option("--without-key", "number", metavar="NUMBER", help="Register the patient with this number.")
+@click.option("--without-key", "number", metavar="MRN", help="Register the patient with this MRN.")
 @writing
 def register(session: Session, who: str | None, number: str | None) -> Answer:
     """Register a patient; the node's member sponsors them.
 
     The patient and the node's member both sign.
 
-    With --without-key, the patient need not be there, and claims the file later (patient claim). This needs their name
+    With --without-key, the patient need not be there, and claims the chart later (patient claim). This needs their name
     (patient name), the setting register_without_key, and protocol version 4.
     """
     if number is not None:
@@ -134,7 +134,7 @@ def show_patient(session: Session, who: str) -> Answer:
 
 
 def show_person(session: Session, who: str, *, is_choosing: bool = False) -> Answer:
-    """Answer with the ledger's data about a person, by name or DID."""
+    """Show the ledger's data about a person, by name or DID."""
     person, fields = ask(session, PERSON, PersonQuestion(find_did(session, who), choosing=is_choosing))
     shown = Answer(fields, facts(fields.items()), shared_hospital_note(person.recovery or None))
     return shown.summarised(lambda: _person_summary(session, person))
@@ -198,7 +198,7 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
         "the old hospital sends e-mails until you turn them off there; for the new one: caretrace mail on",
     ]
     if _has_sealed_rule(session, patient):
-        notes.append("the new hospital cannot open the research rule; set it again: caretrace consent research set")
+        notes.append("the new hospital cannot decrypt the research rule; set it again: caretrace consent research set")
     if all(each.name != before for each in current_members(session)):
         notes += [f"{before} has left the network, and adds no more records"] if late_results else []
     elif late_results:
@@ -489,10 +489,10 @@ _linking_patient = click.option("--as", "who", metavar="NAME", required=True, he
 @_other_keys
 @writing
 def link(session: Session, who: str, other: str) -> Answer:
-    """Tell your hospital and your delegates that other keys are yours too, so that they find your whole file.
+    """Tell your hospital and your delegates that other keys are yours too, so that they find your whole chart.
 
-    Both keys sign. The exclusions of each file then apply to the other, and the hospitals that hold its records learn
-    of the link for that. Without an exclusion, nobody else learns of it: the ledger only shows that you sent sealed
+    Both keys sign. The exclusions of each chart then apply to the other, and the hospitals that hold its records learn
+    of the link for that. Without an exclusion, nobody else learns of it: the ledger only shows that you sent encrypted
     data. To tell the other hospital yourself, create a link there too. Wait some time in between, or the times show
     that both DIDs are yours.
     """
@@ -528,19 +528,20 @@ def _link_readers(session: Session, patient: bytes) -> list[bytes]:
 @patient.command("links", example="caretrace patient links pia --as pia --node north")
 @click.argument("patient", metavar="PATIENT")
 @click.option(
-    "--as", "who", metavar="NAME", help="Whose key opens the links: the patient's, or a delegate's.  [the patient]"
+    "--as", "who", metavar="NAME", help="Whose key decrypts the links: the patient's, or a delegate's.  [the patient]"
 )
 @signing
 def links(session: Session, patient: str, who: str | None) -> Answer:
-    """List a patient's other keys, as far as your key can open the links."""
+    """List a patient's other keys, as far as your key can decrypt the links."""
     did = find_did(session, patient)
     found = opened_links(session, did, who or patient)
     fields = [{"link": each.link, "time": each.time, "other": other} for each, other in found]
     rows = [
-        [each.link, each.time, session.wallet.shown(other) if other else "sealed to others"] for each, other in found
+        [each.link, each.time, session.wallet.shown(other) if other else "encrypted for others"]
+        for each, other in found
     ]
     return Answer({"patient": did, "links": fields}, table(["LINK", "SINCE", "ALSO"], rows, "no links")).listing(
-        rows, f"{patient} has {counted(len(rows), 'linked file')}."
+        rows, f"{patient} has {counted(len(rows), 'linked chart')}."
     )
 
 

@@ -1,4 +1,4 @@
-"""Commands for patients whom the hospital registers without a key: their objection, and the claim of their file."""
+"""Commands for patients whom the hospital registers without a key: their objection, and the claim of their chart."""
 
 import shlex
 import time
@@ -43,19 +43,19 @@ from cli.writing import answer, awaiting_second, confirm_second, write
 
 _ONLY_GUARD = "Your check of the person's identity is the only guard against an impostor"
 _STILL_OBJECTED = (
-    "The patient's objection stays in force: no emergency or declared treatment opens this file, and nothing is copied "
-    "into it. To end it: caretrace patient object NUMBER --withdraw"
+    "The patient's objection stays in force: no emergency or declared treatment opens this chart, and nothing is "
+    "copied into it. To end it: caretrace patient object MRN --withdraw"
 )
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 def register_without_key(session: Session, number: str) -> Answer:
-    """Have the node register the patient with a number, unless they have a file."""
+    """Have the node register the patient with this MRN, unless they already have a chart."""
     fields = session.node.post(REGISTER_FILE.path(), {"numbers": [number]}, Json)
     found = as_answer(fields, FileRegistration)
-    sentence = f"The patient with the number {number} has a file{' without a key' * found.unclaimed}."
-    done = Answer(fields, facts(fields.items()), "" if found.new else "this patient had a file already")
+    sentence = f"The patient with MRN {number} has a chart{' without a key' * found.unclaimed}."
+    done = Answer(fields, facts(fields.items()), "" if found.new else "this patient had a chart already")
     return done.summarised(lambda: Summary(sentence, [found.patient]))
 
 
@@ -63,27 +63,27 @@ def register_without_key(session: Session, number: str) -> Answer:
 
 
 @click.command("object", cls=Verb, example="caretrace patient object 4712 --node north")
-@click.argument("number", metavar="[SYSTEM|]NUMBER")
+@click.argument("number", metavar="[SYSTEM|]MRN")
 @click.option("--withdraw", is_flag=True, help="The patient no longer objects.")
 @reading
 def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
-    """Note that a patient wants no file without a key. The node then does not register them.
+    """Record that a patient objects to a chart without a key. The node then does not register them.
 
-    If it has done so already, no emergency finds the file by name, and this hospital releases none of its records.
-    A claim of the file does not end the objection.
+    If it has done so already, no emergency finds the chart by name, and this hospital releases none of its records.
+    A claim of the chart does not end the objection.
     """
     done, fields = ask(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, user_name()))
-    text = f"{'withdrawn' if withdraw else 'noted'} for {printable(number_words(done.number))}"
+    text = f"{'withdrawn' if withdraw else 'recorded'} for {printable(number_words(done.number))}"
     if withdraw:
         note = ""
     elif done.unclaimed:
-        note = f"the file {done.patient} exists, and is now closed; the patient can claim it, and ask for erasure"
+        note = f"the chart {done.patient} exists, and is now closed; the patient can claim it, and ask for erasure"
     elif done.closed:
-        note = f"the file {done.patient} is now closed, except to the patient and those whom they let in from now on"
+        note = f"the chart {done.patient} is now closed, except to the patient and those whom they let in from now on"
     elif done.patient:
         note = "this patient has a key, so the objection changes nothing; they can use caretrace consent exclude"
     else:
-        note = "" if done.known else "the node does not know this number yet: check that it is typed correctly"
+        note = "" if done.known else "the node does not know this MRN yet: check that it is typed correctly"
     if "kept_by" in fields and not done.kept_by:  # Older nodes send no copies.
         note += "\nno other member has a copy of this yet: make a backup now, or a restoration may undo it"
     return Answer(fields, text, note.strip()).summarised(lambda: Summary(f"The objection is {text}."))
@@ -92,11 +92,11 @@ def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
 @click.command("objections", cls=Verb, example="caretrace patient objections --node north")
 @reading
 def objections(session: Session) -> Answer:
-    """List the numbers of the patients who want no file without a key."""
+    """List the MRNs of the patients who object to a chart without a key."""
     found, fields = ask(session, OBJECTIONS, NoQuestion())
     rows = [[number_words(each.number), each.time, each.by] for each in found.objections]
-    return Answer(fields, table(["NUMBER", "NOTED", "BY"], rows, "nobody has objected")).listing(
-        rows, f"This hospital has noted {counted(len(rows), 'objection')}."
+    return Answer(fields, table(["MRN", "RECORDED", "BY"], rows, "nobody has objected")).listing(
+        rows, f"This hospital has recorded {counted(len(rows), 'objection')}."
     )
 
 
@@ -104,23 +104,23 @@ def objections(session: Session) -> Answer:
 
 
 def checking(*, required: bool) -> Callable[[F], F]:
-    """Add the options that say who has checked a person's identity, and by what."""
+    """Add the options that say who has checked a person's identity, and with which evidence."""
     seen = click.Choice(get_args(IdentityEvidence), case_sensitive=False)
     options = (
-        click.option("--seen", type=seen, required=required, help="What has shown who the person is."),
+        click.option("--seen", type=seen, required=required, help="The proof of identity that was shown."),
         click.option("--checked-by", metavar="NAME", required=required, help="Who has checked it. The node stores it."),
-        click.option("--yes", is_flag=True, help="Do not ask; you have compared the person with the file."),
+        click.option("--yes", is_flag=True, help="Do not ask; you have compared the person with the chart."),
     )
     return lambda command: options[0](options[1](options[2](command)))
 
 
 def find_file(session: Session, typed: str) -> PatientFile:
-    """Return the file of a patient who is given by DID, or by the hospital's number."""
+    """Return the chart of a patient who is given by DID or MRN."""
     if not is_did(typed):
         found = ask(session, FIND_PATIENTS, NameSearch(typed, by=user_name()))[0].patients
         dids = [each.patient for each in found if each.patient]
         if len(dids) != 1:
-            detail = f"{len(dids) or 'no'} registered patients have the number {typed}"
+            detail = f"{len(dids) or 'no'} registered patients have the MRN {typed}"
             raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
         typed = dids[0]
     return ask(session, PATIENT_FILE, OfPatient(find_did(session, typed)))[0]
@@ -129,30 +129,30 @@ def find_file(session: Session, typed: str) -> PatientFile:
 def note_check(
     session: Session, file: PatientFile, key: bytes, seen: IdentityEvidence, checked_by: str, question: str
 ) -> None:
-    """Show whose file it is, ask the ``question`` unless it is empty, and have the node store the check."""
+    """Show whose chart it is, ask the ``question`` unless it is empty, and have the node store the check."""
     if question and file.unclaimed:
-        told = {"name": file.name, "born": file.birth_date, "number": file.number, "file": file.patient}
+        told = {"name": file.name, "born": file.birth_date, "MRN": file.number, "chart": file.patient}
         confirm_second(told, f"{_ONLY_GUARD}. {question}")
     ask(session, NOTE_CHECK, CheckedIdentity(file.patient, encode_did(key), seen, checked_by))
 
 
 def require_alone(file: PatientFile) -> None:
-    """Refuse before anybody is asked, if one hospital cannot give this file away."""
+    """Refuse, before any prompt, if handing over this chart requires a second hospital."""
     if file.second_member_needed:
-        code, detail = "identity.second_member_needed", "another hospital has this patient's file, or records of them"
+        code, detail = "identity.second_member_needed", "another hospital has this patient's chart, or records of them"
         raise CareTraceError(code, detail, exit_code=Exit.REFUSED, hint=hint_for(code))
 
 
 @click.command("checks", cls=Verb, example="caretrace patient checks 4712 --node north")
-@click.argument("patient", metavar="NUMBER|DID")
+@click.argument("patient", metavar="MRN|DID")
 @reading
 def checks(session: Session, patient: str) -> Answer:
-    """List who at this hospital has checked the people who got a file that had no key."""
+    """List this hospital's identity checks of the people who claimed a chart, or became its guardian."""
     found, fields = ask(session, PATIENT_FILE, OfPatient(find_file(session, patient).patient))
     rows = [[each.time, each.by, each.evidence, each.key] for each in found.checks]
     return Answer(
         fields, table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here")
-    ).listing(rows, f"This hospital has made {counted(len(rows), 'identity check')} for this file.")
+    ).listing(rows, f"This hospital has made {counted(len(rows), 'identity check')} for this chart.")
 
 
 # --- Claims -----------------------------------------------------------------------------------------------------------
@@ -166,7 +166,7 @@ _IS_PATIENT = "Is the person in front of you this patient"
     cls=Verb,
     example="caretrace patient claim 4712 --as una --seen photo-id --checked-by 'Carla Roth' --node north",
 )
-@click.argument("patient", metavar="NUMBER|DID")
+@click.argument("patient", metavar="MRN|DID")
 @_new_key
 @checking(required=True)
 @click.option("--second", metavar="MEMBER", type=any_case, help="The other hospital, if two must sign.")
@@ -182,7 +182,7 @@ def claim(
     second: str | None,
     draft: Path | None,
 ) -> Answer:
-    """Give a patient the file that the hospital has registered without a key, with its records and its whole trail.
+    """Give a patient the chart that the hospital has registered without a key, with its records and its whole trail.
 
     Your check of the person's identity is the only guard against an impostor. After a mistake, use patient undo-claim.
 
@@ -225,11 +225,11 @@ def claim(
 def confirm_claim(
     session: Session, draft: Path, who: str, seen: IdentityEvidence, checked_by: str, yes: bool
 ) -> Answer:
-    """Sign the claim of a file as the second hospital, and send it. The patient brings the file and their new key.
+    """Sign the claim of a chart as the second hospital, and send it. The patient brings FILE and their new key.
 
     Check the person's identity yourself: these two checks are the only guard against an impostor.
     """
-    key, (call, first) = session.key(who), read_draft(session, draft, FinishRecovery, "the claim of a file", place=1)
+    key, (call, first) = session.key(who), read_draft(session, draft, FinishRecovery, "the claim of a chart", place=1)
     did = call.arguments.patient
     if call.body.payer != session.status.member:
         detail = f"{draft} is for {call.body.payer}, and this node belongs to {session.status.member}"
@@ -250,7 +250,7 @@ def confirm_claim(
 
 
 def _require_unused(session: Session, key: Key, patient: bytes) -> None:
-    """Refuse a key that is somebody's, before a check is noted and a second hospital is asked."""
+    """Refuse a key that is somebody's, before a check is recorded and a second hospital is asked."""
     try:
         owner = person_of(session, encode_did(key.signing_key), only_keys=True).did
     except CareTraceError as error:
@@ -258,7 +258,7 @@ def _require_unused(session: Session, key: Key, patient: bytes) -> None:
             raise
         return
     if owner != encode_did(patient):
-        hint = "claim the file with a new key (caretrace key new), then join the two: caretrace patient link"
+        hint = "claim the chart with a new key (caretrace key new), then join the two: caretrace patient link"
         detail = f"the key {key.name} is registered already"
         raise CareTraceError("identity.key_in_use", detail, exit_code=Exit.REFUSED, hint=hint)
 
@@ -281,6 +281,6 @@ def attesting_keys(session: Session, second: str) -> list[bytes]:
 
 
 def attest(session: Session, body: bytes, draft: Path) -> None:
-    """Have this node's member sign a call as the first of two, and write it to a file."""
+    """Have this node's member sign a transaction as the first of two, and write it to a file."""
     signature = session.node.post_msgpack(ATTEST.path(), body, MemberSignature).signature
     write_draft(draft, body, from_hex(signature))
