@@ -1,1 +1,5 @@
-"""``caretrace restore``. Begin in ``restore.py``."""
+"""``caretrace restore``: restores a node from a backup.
+
+``restore`` has the command. ``recovery`` then syncs the ledger and rotates the keys, and ``ownership`` hands the home
+to the service's user.
+"""

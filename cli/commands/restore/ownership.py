@@ -12,7 +12,7 @@ def other_owner(home: Home) -> tuple[int, int] | None:
 
 
 def give_home(home: Home, owner: tuple[int, int]) -> None:
-    """Give everything in a home to a user and a group. This follows no link in it."""
+    """Change the owner and group of everything in a home. Symbolic links are not followed."""
     for _, _, files, folder in os.fwalk(home.path.resolve(), topdown=False):
         for name in files:
             os.chown(name, *owner, dir_fd=folder, follow_symlinks=False)

@@ -1,4 +1,4 @@
-"""The rest of ``restore --organisation-key``: gives a restored home its ledger and its vote, and lists what it lost.
+"""The rest of ``restore --organisation-key``: syncs a restored node's ledger, rotates its keys, and lists losses.
 
 It runs the commands that an operator would type, so each step has the same checks and messages.
 """
@@ -38,7 +38,7 @@ _COMMAND = (sys.executable, "-P", "-m", "cli.main")
 
 
 class Begun(msgspec.Struct, frozen=True):
-    """What a second call needs to continue: the restored set, its node key, and what that set lacked.
+    """The state for resuming a restore: the backup set, its node key, and what was missing from it.
 
     ``owner`` has the user and the group of a home that root has borrowed from a service.
     """
@@ -65,7 +65,7 @@ def find_begun(home: Home) -> Begun | None:
 
 
 def begin(home: Home, backup: str, ciphertexts: int, missing: dict[str, str]) -> Begun:
-    """Note that a home was just restored. Root borrows it, because it may run a node only in a home of its own."""
+    """Record that a home was just restored. Root borrows it, because it may run a node only in a home of its own."""
     owner = other_owner(home)
     begun = Begun(backup, load_key_file(home.key_file).public["node"].hex(), ciphertexts, missing, owner)
     write_private(_note_file(home), msgspec.json.encode(begun), replace=True)
@@ -149,7 +149,7 @@ def _started(
 
 
 def _run(home: Home, words: Sequence[str], secrets: dict[str, bytes | None]) -> Json:
-    """Return the answer of a command, or raise its error."""
+    """Return the JSON output of a command, or raise its error."""
     with _started(home, words, secrets, subprocess.PIPE, subprocess.DEVNULL) as process:
         output, _ = process.communicate()
     try:

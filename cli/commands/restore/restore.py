@@ -1,4 +1,4 @@
-"""``caretrace restore``: makes a home from a backup, or takes one file out of it."""
+"""``caretrace restore``: restores a node's home, or one file of it, from a backup."""
 
 import os
 import shlex
@@ -33,7 +33,7 @@ from node.hospital.backup.sets import Backups, restored_file
     "caretrace restore /backup/north --key north-backup.key --organisation-key north-organisation.key",
 )
 @click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
-@click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that opens backups.")
+@click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that decrypts backups.")
 @click.option("--set", "name", metavar="NAME", help="The backup to restore.  [the newest]")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder to create; it must not exist, or be empty.")
 @click.option(
@@ -93,7 +93,7 @@ def restore(
         "next": next_steps,
     }
     words = (
-        f"Start it: {next_steps['start']}\nIt only follows, and has no vote, until its organisation appoints new keys: "
+        f"Start it: {next_steps['start']}\nIt is non-voting until its organisation appoints new keys: "
         f"{rekey}\nThen restart it."
     )
     missing = restored.missing
@@ -108,7 +108,7 @@ def _start_command(home: Home) -> str:
 
 
 def _restore_home(backups: Backups, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
-    with Progress("restored", "ciphertexts") as progress:
+    with Progress("restored", "records") as progress:
         restored = restore_set(backups, name, identities, home, progress.tell)
     write_private(restored_file(home), f"{name}\n".encode(), replace=True)
     return restored
@@ -137,8 +137,8 @@ def _recover(
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
     since = datetime.strptime(begun.backup, TIME_FORMAT).replace(tzinfo=UTC)
     words = (
-        f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list these later losses: lines of the access "
-        "log, patients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
+        f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list these later losses: access log "
+        "entries, patients' names and MRNs, new keys of labels and of staff, and goods that have arrived.\n"
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
     if lost:
@@ -158,7 +158,7 @@ def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity],
     with as_owner(home.path):
         chosen, aside, missing = restore_file(backups, newest, identities, home, config, name)
     fields = {"backup": chosen, "member": config.name, "home": str(home.path), "file": name}
-    words = f"{name} lacks what came after that backup. Start the node, and type: caretrace health"
+    words = f"{name} lacks what came after that backup. Start the node, and run: caretrace health"
     if aside:
         words += f"\nThe file that was there is now {aside}. It may have personal data: remove it soon."
     return answer_with_damage("The file is restored.", fields, missing, words)
