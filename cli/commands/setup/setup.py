@@ -36,7 +36,7 @@ _OPTIONS = {
     ),
     "login": (
         ("--issuer", "URL", "The OpenID provider."),
-        ("--issuer-ca", "FILE", "The private authority that certifies it, or none."),
+        ("--issuer-ca", "FILE", "Its private CA certificate, or none."),
         ("--client-id", "ID", "The gateway's client there."),
         ("--client-secret", "FILE", "File with that client's secret, or none."),
         ("--physician", "ROLE", "The provider's role for physicians; without roles, their user names."),
@@ -48,15 +48,15 @@ _OPTIONS = {
         ("--ehr", "URL", "The FHIR address of the EHR, or none."),
         ("--vendor", "NAME", "epic, oracle-health, athenahealth or other."),
         ("--practice", "NUMBER", "Your practice at athenahealth."),
-        ("--ehr-ca", "FILE", "The private authority that certifies the EHR, or none."),
-        ("--number-system", "SYSTEM", "The FHIR system of your patients' numbers."),
+        ("--ehr-ca", "FILE", "The EHR's private CA certificate, or none."),
+        ("--number-system", "SYSTEM", "The FHIR identifier system of your MRNs."),
         ("--ehr-client-id", "ID", "The node's client at the EHR, or none."),
         ("--without-key", "yes|no", "Whether the node registers patients who have no key."),
-        ("--test-patient", "NUMBER", "The patient with whom the searches are tried."),
+        ("--test-patient", "MRN", "The patient for the test searches."),
     ),
     "audit": (
         ("--sender", "NAME", "The name in the certificate of a system that sends ATNA messages."),
-        ("--sender-ca", "FILE", "The authorities that certify all senders."),
+        ("--sender-ca", "FILE", "The CA certificates of all senders."),
         ("--atna", "HOST:PORT", "Where the gateway receives them.  [all addresses, port 6514]"),
     ),
 }
@@ -88,7 +88,7 @@ def setup(part: str | None, home: Path | None, **options: str | None) -> Answer:
             say(f"✓ {_until_it_works(_PARTS[name], run)}\n")
     except (CareTraceError, ConfigError, OSError, KeyboardInterrupt, click.Abort):
         if run.has_saved:
-            say("The parts with a ✓ are saved. They take effect when caretrace setup has come to its end.")
+            say("The parts with a ✓ are saved. They take effect when caretrace setup has finished.")
         raise
     return _apply(run)
 

@@ -1,4 +1,4 @@
-"""The parts of ``caretrace setup``. Each asks its questions, tests the answers, and only then saves them."""
+"""The steps of ``caretrace setup``. Each asks its questions, tests the answers, and only then saves them."""
 
 import json
 import os
@@ -73,7 +73,7 @@ class Setup:
         return "" if answer.lower() == NONE else answer
 
     def ask_authority(self, whose: str, option: str, current: str) -> str:
-        """Return the file of a private authority; empty for a public one."""
+        """Return the file of a private CA; empty for a public one."""
         current = current and str(self.home.resolve(current))
         file = self.ask(f"File of the private authority that certifies {whose}", option, current or NONE)
         return file and str(Path(file).expanduser().absolute())
@@ -315,7 +315,7 @@ def set_ehr(setup: Setup) -> str:
     if vendor.lower() == "athenahealth":
         changes |= _in("source", practice=setup.ask("Number of your practice", "--practice", old.practice or None))
     ca = setup.ask_authority("the EHR", "--ehr-ca", old.ca)
-    question = "System of your patients' numbers, such as urn:oid:2.999.1"
+    question = "Identifier system of your MRNs, such as urn:oid:2.999.1"
     changes["patient_number_system",] = setup.ask(question, "--number-system", config.patient_number_system or None)
     setup.tried(changes)
     write_private(_KEYS_FILE, json.dumps(source_keys(setup.home)[0], indent=2).encode() + b"\n", replace=True)
@@ -327,7 +327,7 @@ def set_ehr(setup: Setup) -> str:
     if without_key not in ("y", "yes", "n", "no"):
         raise usage_error(f"{without_key!r} is neither yes nor no")
     changes["register_without_key",] = without_key.startswith("y")
-    tested = try_searches(setup.home, setup.tried(changes), setup.ask("Number of a test patient", "--test-patient"))
+    tested = try_searches(setup.home, setup.tried(changes), setup.ask("MRN of a test patient", "--test-patient"))
     say("\n".join(filter(None, (tested.text, tested.note))))
     if tested.exit_code and not (sys.stdin.isatty() and agrees("Save this anyway? Readers are told of the gaps", "")):
         raise CareTraceError("setup.failed", "some searches of the EHR fail", exit_code=Exit.UNHEALTHY)
