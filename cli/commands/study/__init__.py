@@ -1,1 +1,5 @@
-"""``caretrace study``. Begin in ``study.py``."""
+"""``caretrace study``: research studies.
+
+``study`` has the commands, and ``terms`` the DUO and MONDO options. ``export`` fetches a study's data set, and
+``tables`` writes its files.
+"""

@@ -1,6 +1,6 @@
 """``caretrace study export``: fetches a study's data set from the hospitals, and keeps a folder up to date.
 
-The parts stay sealed in the folder until all are there, so an interrupted export continues and changes no table.
+The chunks stay encrypted in the folder until all are there, so an interrupted export continues and changes no table.
 """
 
 import fcntl
@@ -55,12 +55,12 @@ T = TypeVar("T")
 M = TypeVar("M", LinesWritten, Roll, Part)
 
 RESUME_MS = 11 * 3600 * 1000
-"""Older parts are fetched again, because patients get new lines after 12 hours."""
+"""Older chunks are fetched again, because patients get new trail entries after 12 hours."""
 _STEPS = {LinesWritten: "lines", Roll: "roll", Part: "part"}
 
 
 class _Run(msgspec.Struct):
-    """An export that has begun: its nonce and time, and the patients and lines that its parts were built for."""
+    """An export in progress: its nonce and time, and the patients and trail entries that its chunks are for."""
 
     nonce: bytes
     time_ms: int
@@ -68,7 +68,7 @@ class _Run(msgspec.Struct):
 
 
 class _Members:
-    """Asks the members through the researcher's node, and checks their answers."""
+    """Asks the members through the researcher's node, and verifies their responses."""
 
     def __init__(self, session: Session, secrets: Mapping[str, bytes], study: str) -> None:
         self._session, self._study = session, study
@@ -94,11 +94,13 @@ class _Members:
         else:
             is_asked = message.start == place and (message.next is None or message.next > message.start)
         if message.nonce != nonce or not is_asked:
-            raise CareTraceError("node.bad_answer", f"this is another answer of {member}", exit_code=Exit.UNVERIFIED)
+            raise CareTraceError(
+                "node.bad_answer", f"{member}'s response is for another request", exit_code=Exit.UNVERIFIED
+            )
         return message
 
     def pages(self, member: str, form: type[M]) -> Iterator[M]:
-        """Yield a hospital's answers about lines, or its roll, as they are now."""
+        """Yield the pages of a hospital's progress in writing trail entries, or of its participant list."""
         nonce, start = token_bytes(16), 0
         while True:
             page = self.open(member, self.fetch(member, form, nonce, start=start), form, nonce, start)
@@ -108,7 +110,7 @@ class _Members:
             start = page.next
 
     def roll(self, hospitals: list[str]) -> tuple[dict[str, int | None], list[str]]:
-        """Return the time of each pseudonym's line, as in ``RollLine``, and the members that have records."""
+        """Return the time of each pseudonym's trail entry, and the members that have records."""
         lines, custodians = dict[str, int | None](), set[str]()
         for page in (page for hospital in hospitals for page in self.pages(hospital, Roll)):
             lines |= {line.pseudonym: line.line_ms for line in page.lines}
@@ -117,10 +119,10 @@ class _Members:
 
 
 class _Parts:
-    """The sealed parts of one export, in a folder."""
+    """The encrypted chunks of one export, in a folder."""
 
     def __init__(self, members: _Members, folder: Path, lines: dict[str, int], time_ms: int) -> None:
-        """Continue the export in the folder, if it is recent and its parts cover all these lines."""
+        """Continue the export in the folder, if it is recent and its chunks cover all these trail entries."""
         self._members, self._folder = members, folder
         self.counts, self.names = Counter(fetched=0, kept=0), dict[str, str]()
         self._gaps = Counter[tuple[str, ...]]()
@@ -140,11 +142,11 @@ class _Parts:
             return None
 
     def remove(self) -> None:
-        """Remove the parts, so that the next export begins again."""
+        """Remove the chunks, so that the next export begins again."""
         shutil.rmtree(self._folder)
 
     def fetch(self, custodians: list[str], pseudonyms: list[str]) -> None:
-        """Fetch the parts that are not here yet."""
+        """Fetch the chunks that are not here yet."""
         with Progress("fetched", "patients") as progress:
             for number, member in enumerate(custodians):
                 for part in self._of(member, self.counts):
@@ -162,7 +164,7 @@ class _Parts:
         ]
 
     def patients(self, custodians: list[str]) -> Iterator[tuple[str, dict[str, LockedViews]]]:
-        """Yield each pseudonym with what the custodians have. Only one part of each custodian is in memory."""
+        """Yield each pseudonym with what the custodians have. Only one chunk of each custodian is in memory."""
 
         def of(member: str) -> Iterator[tuple[str, str, LockedViews]]:
             return ((each.pseudonym, member, each) for part in self._of(member, Counter()) for each in part.patients)
@@ -175,7 +177,7 @@ class _Parts:
         after: str | None = ""
         while after is not None:
             path, part = self._folder / f"{member}-{after}", None
-            # A part that was damaged on this disk is fetched again.
+            # A chunk that was damaged on this disk is fetched again.
             with suppress(FileNotFoundError, CareTraceError):
                 part = self._members.open(member, path.read_bytes(), Part, self._nonce, after)
             counts["fetched" if part is None else "kept"] += 1
@@ -188,7 +190,7 @@ class _Parts:
 
 
 def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawals: bool) -> Answer:
-    """Bring a folder up to date.
+    """Export a study's data set to a folder, or update an earlier export there.
 
     Raises:
         CareTraceError: refused, a hospital does not answer, or the folder has other files.
@@ -237,7 +239,7 @@ def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _M
         raise _changed()
     parts = _Parts(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
     parts.fetch(custodians, sorted(first))
-    # Ask last who still takes part, because a part may be hours old.
+    # Ask last who still takes part, because a chunk may be hours old.
     last = {
         name: time_ms for name, time_ms in members.roll(hospitals)[0].items() if name in first and time_ms is not None
     }
@@ -260,7 +262,7 @@ def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _M
 def _unlocked(
     patients: Iterator[tuple[str, dict[str, LockedViews]]], awaited: set[str], criteria: int
 ) -> Iterator[tuple[str, dict[str, PatientViews]]]:
-    """Yield the participants who meet the criteria. Fail at the end if a participant was in no part."""
+    """Yield the participants who meet the criteria. Fail at the end if a participant was in no chunk."""
     count = len(awaited)
     with Progress("written", "patients") as progress:
         for pseudonym, locked in patients:

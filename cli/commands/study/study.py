@@ -97,12 +97,12 @@ def _digest_of(path: Path) -> bytes:
 
 
 _NOT_SEALED = (
-    "note: without a node, a withdrawal cannot be sealed, so the ledger will show the study. "
+    "note: without a node, a withdrawal cannot be encrypted, so the ledger will show the study. "
     "To avoid that, first run caretrace outbox drop with the transaction below. Then withdraw at another node"
 )
 _ESTIMATED = (
-    "This is an estimate: hospitals count patients with sealed rules late and in groups, and do not subtract those who "
-    "leave. The study can have more participants, or fewer. Its researcher gets the true list: caretrace study pull"
+    "This is an estimate: hospitals count patients with encrypted rules late and in groups, and do not subtract those "
+    "who leave. The study can have more participants, or fewer. Its researcher gets the true list: caretrace study pull"
 )
 
 _TEXT_LENGTH_MAX = 200
@@ -307,7 +307,7 @@ def stop(session: Session, study_id: str, who: str | None) -> Answer:
 def withdraw(session: Session, study_id: str, patient: str | None, who: str | None) -> Answer:
     """Withdraw from all versions of a study, as a patient.
 
-    If your rule is sealed and the study has not read your records, the ledger does not show which study you leave.
+    If your rule is encrypted and the study has not read your records, the ledger does not show which study you leave.
     A guardian or delegate gives --patient and --as. That excludes the study, and the ledger shows which one it is.
     """
     key, sealed = session.only_key(who or patient), None
@@ -342,7 +342,7 @@ def ward_of(session: Session, key: Key, patient: str | None, who: str | None) ->
 
 
 def exclude_research(session: Session, key: Key, ward: bytes, *studies: bytes) -> Answer:
-    """Close another person's file to some studies, or to all. Only its patient can sign a rule or a withdrawal."""
+    """Exclude a ward's chart from some studies, or from all. Only the patient can sign a rule or a withdrawal."""
     provision = Provision(effect="deny", studies=studies, purposes=("HRESCH",))
     done = write(
         session,
@@ -356,12 +356,12 @@ def exclude_research(session: Session, key: Key, ward: bytes, *studies: bytes) -
 
 
 def _sealed_withdrawal(session: Session, key: Key, study_id: str) -> tuple[str, WithdrawSealed] | None:
-    """Return the study and the call; None if the withdrawal must name the study, or has nothing to hide."""
+    """Return the study and the payload; None if the withdrawal must name the study, or has nothing to hide."""
     session.require_node()
     file, filed = fetch_with_study(session, key.did, study_id)
     if file.rule is None or filed.is_named:
         return None
-    # A new key opens nothing here. A second withdrawal does no harm, but waiting for the hospital would.
+    # A new key decrypts nothing here. A second withdrawal does no harm, but waiting for the hospital would.
     choices = file.open([session.open(key)["sealing"]], session.genesis.chain_id)
     earlier = choices.withdrawn if choices else {}
     if filed.study in earlier:
@@ -370,14 +370,16 @@ def _sealed_withdrawal(session: Session, key: Key, study_id: str) -> tuple[str, 
             code, f"{key.name} has already withdrawn from this study", field="study", hint=hint_for(code)
         )
     if len(file.rule.choices) > WITHDRAWALS_MAX:
-        click.echo(f"note: only {WITHDRAWALS_MAX} withdrawals can be sealed. The ledger will show the study", err=True)
+        click.echo(
+            f"note: only {WITHDRAWALS_MAX} withdrawals can be encrypted. The ledger will show the study", err=True
+        )
         return None
     return IdKind.STUDY.id(filed.study), WithdrawSealed(seal_withdrawal(session, key, filed.study, earlier))
 
 
 @study.command("list", example="caretrace study list --node north")
 @click.option(
-    "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Rows at most."
+    "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
 @reading
 def list_studies(session: Session, limit: int) -> Answer:
@@ -451,7 +453,7 @@ def _summary(session: Session, found: Study) -> Summary:
 def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
     """Show the number of participants and the progress of the enrolment, or why one patient takes part or not.
 
-    Small numbers are not shown. Hospitals count patients with sealed rules in groups, so that number is an estimate.
+    Small numbers are not shown. Hospitals count patients with encrypted rules in groups, so that number is an estimate.
     """
     if who:
         fields = _participation(session, study_id, find_did(session, who))
@@ -483,7 +485,7 @@ def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
 
 
 def _participation(session: Session, study_id: str, patient: str) -> Json:
-    """Ask the node. If it cannot open the patient's sealed rule, open it with the wallet."""
+    """Ask the node. If it cannot decrypt the patient's encrypted rule, do it with the wallet."""
     if is_sealing(session):
         file, filed = fetch_with_study(session, parse_did(patient), study_id)
         if file.rule is not None and file.member != session.status.member and not filed.is_admitted:
@@ -516,7 +518,7 @@ _researcher = click.option("--as", "who", metavar="NAME", help="The study's rese
 
 
 class _Cohort(NamedTuple):
-    """The participants: those whom the ledger names, and the others with their sealing keys.
+    """The participants: those whom the ledger names, and the others with their encryption keys.
 
     ``missing`` are the hospitals that did not answer.
     """
@@ -583,7 +585,7 @@ def pull(session: Session, study_id: str, who: str | None) -> Answer:
 def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bool, who: str | None) -> Answer:
     """Fetch the study's data set as CSV and NDJSON, without names. It needs protocol version 4.
 
-    Each participant gets one line in their trail. Run the command again to continue after an interruption, or to bring
+    Each participant gets one entry in their trail. Run the command again to continue after an interruption, or to bring
     the folder up to date. The tables change only when all hospitals have answered.
     """
     from cli.commands.study.export import export
@@ -605,7 +607,7 @@ def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -
     lists, _ = ask(session, COHORT, OneStudy(found))
     with opening():
         listed = [each for sealed in lists.sealed for each in open_list(opened["sealing"], from_hex(sealed), study)]
-    # A patient may have sealed their rule between the pull and their hospital's answer.
+    # A patient may have encrypted their rule between the pull and their hospital's answer.
     named = list(dict.fromkeys([*named, *(each.patient for each in listed if each.is_named)]))
     return _Cohort(
         pages, named, {each.patient: each.sealing_key for each in listed if not each.is_named}, lists.missing
@@ -618,7 +620,7 @@ def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -
 )
 @click.argument("study_id", metavar="STUDY")
 @click.argument("path", metavar="FILE", type=FILE)
-@click.option("--place", metavar="TEXT", required=True, help="Location of the results; sealed to each participant.")
+@click.option("--place", metavar="TEXT", required=True, help="Location of the results; encrypted to each participant.")
 @click.option(
     "--to", "to", metavar="WHO", multiple=True, help="Only these participants.  [all, as study pull lists them]"
 )
@@ -629,8 +631,8 @@ def return_results(
 ) -> Answer:
     """Return results to participants.
 
-    The ledger stores the file's SHA-256 and its location, sealed to each participant. It does not name participants
-    with sealed rules whose records you have not read; the others see the results in their trails.
+    The ledger stores the file's SHA-256 and its location, encrypted to each participant. It does not name participants
+    with encrypted rules whose records you have not read; the others see the results in their trails.
     """
     from caretrace.keys.encryption import seal_results
 
@@ -684,7 +686,7 @@ def _sealing_key(session: Session, patient: bytes) -> bytes:
 
 
 def _without_names(keys: Mapping[bytes, bytes], place: bytes, study: bytes, digest: bytes) -> list[ReturnSealedResults]:
-    """Seal a location to each patient, and to random keys until the last call is full."""
+    """Encrypt a location to each patient, and to random keys until the last transaction is full."""
     from nacl.bindings import crypto_scalarmult_base
 
     from caretrace.keys.encryption import seal_results
@@ -732,7 +734,9 @@ def results(session: Session, study_id: str, who: str | None) -> Answer:
         except SealError as error:
             raise CareTraceError(error.code, str(error)) from None
     if is_participant or _takes_part_sealed(session, found, key):
-        hint = "results for an earlier key of yours do not open; ask the researcher again" if has_others else None
+        hint = (
+            "results for an earlier key of yours cannot be decrypted; ask the researcher again" if has_others else None
+        )
         raise CareTraceError("results.not_found", f"{found} has not returned results to {key.name}", hint=hint)
     hint = f"list the studies that you take part in: caretrace consent research show --patient {shlex.quote(key.name)}"
     raise CareTraceError("study.not_participant", f"{key.name} does not take part in {found}", hint=hint)

@@ -87,7 +87,7 @@ class DataSet:
         except (FileNotFoundError, msgspec.DecodeError):
             self._kept = _ExportState("" if any(folder.iterdir()) else study, 0)
         if self._kept.study != study:
-            detail = f"{folder} has other files than an export of this study"
+            detail = f"{folder} contains files that are not an export of this study"
             raise CareTraceError(
                 "study.folder", detail, hint="name an empty folder, or that of this study's last export"
             )
@@ -253,8 +253,8 @@ class _Tables:
                 try:
                     kind, rows = TYPES[TYPES.index(view["resourceType"])], list(_rows(view, pseudonym, hospital))
                 except (AttributeError, KeyError, TypeError, ValueError):
-                    detail = f"{hospital} has sent a view that this program does not understand"
-                    hint = "install the newest program"
+                    detail = f"{hospital} has sent a view that this release does not understand"
+                    hint = "install the newest release"
                     raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED, hint=hint) from None
                 self._write(kind, view, rows)
 
