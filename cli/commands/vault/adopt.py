@@ -1,4 +1,4 @@
-"""``caretrace vault adopt``: takes in the records of a hospital that this one succeeds."""
+"""``caretrace vault adopt``: imports the records of a hospital that this one succeeds."""
 
 import os
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ from node.hospital.vault.vault import Vault
 
 @click.command(cls=Verb, example="caretrace vault adopt /mnt/north --key east-backup.key --home /var/lib/caretrace")
 @click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
-@click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that opens the backup.")
+@click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that decrypts the backup.")
 @click.option("--set", "name", metavar="NAME", help="The backup to adopt.  [the newest]")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the successor's node.")
 @click.option("--old-passphrase-file", "old", metavar="FILE", type=FILE, help="File with the old node's passphrase.")
@@ -63,7 +63,7 @@ def adopt(
         opened, _ = Passphrases(None, "--old-passphrase-file").open_together(files, "the old node")
         return [each["encryption"] for each in opened]
 
-    with as_owner(place.path), Progress("copied", "ciphertexts") as progress:
+    with as_owner(place.path), Progress("copied", "records") as progress:
         adopted = adopt_set(
             backups,
             chosen,
@@ -78,7 +78,7 @@ def adopt(
         )
     vote = f"caretrace members propose succeed {adopted.member} {config.name} --key {config.name}-organisation.key"
     words = f"Restart the node, unless you have done so since an earlier adoption from {adopted.member}.\n"
-    words += f"It takes the backup in once the members have accepted. If it is not proposed yet: {vote}\n"
+    words += f"It imports the backup once the members have accepted. If it is not proposed yet: {vote}\n"
     words += "After the vote, check it: caretrace vault verify"
     missing = dict(adopted.missing)
     if adopted.bucket:

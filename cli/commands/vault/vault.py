@@ -63,7 +63,7 @@ def vault() -> None:
 )
 @reading
 def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bool) -> Answer:
-    """Open every record that should be here, and compare it with its registration.
+    """Decrypt every record that this node should have, and check it against the ledger.
 
     The command reads and decrypts each record completely, without storing the content. Exit code 6 if any is damaged or
     missing, with a list. The node serves no damaged records. Only complete and unchanged records are restored. If
@@ -72,7 +72,7 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bo
     if discard and (backup or fetch):
         raise usage_error("use --discard alone, after --backup and --fetch have restored what they can")
     query = f"?backup={quote(str(backup.resolve()))}" if backup else "?discard=true" if discard else ""
-    report = report_of(session.node, VERIFY_VAULT.path() + query, "opened", "records")
+    report = report_of(session.node, VERIFY_VAULT.path() + query, "verified", "records")
     if "stopped" in report:
         raise CareTraceError("vault.unreachable", f"the vault cannot be used: {as_answer(report, StoppedJob).stopped}")
     found = as_answer(report, VaultReport)
@@ -153,7 +153,7 @@ def unpack(home: Path | None, passphrases: Passphrases) -> Answer:
     place = home_of(home)
     if running_pid(place):
         raise usage_error(f"a node runs in {place.path}", f"caretrace stop {home_option(place.path)}")
-    # Imported late, by name: a command does not load the node's parts unless it needs them.
+    # Imported late, by name: a command does not load the node's components unless it needs them.
     vaults = import_module("node.runtime.vaults")
     keys = [*map(load_key_file, (place.key_file, *place.retired_key_files))] if vaults.needs_keys(place) else []
     # Only root may read the passphrase of a service.
@@ -171,7 +171,7 @@ def unpack(home: Path | None, passphrases: Passphrases) -> Answer:
     return done.followed_by("\n\nInstall the older release now. Give its backups a new folder.")
 
 
-# --- Sealing ----------------------------------------------------------------------------------------------------------
+# --- Encrypting the node's keys ---------------------------------------------------------------------------------------
 
 
 _KEY_BYTES = 32
@@ -186,9 +186,9 @@ _KEY_BYTES = 32
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 @passphrase
 def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
-    """Seal a node's keys with a random key that is stored on another device.
+    """Encrypt a node's keys with a random key that is stored on another device.
 
-    Without this file nobody can open the node's keys, or any record on its disks. The node needs it at each start:
+    Without this file nobody can decrypt the node's keys, or any record on its disks. The node needs it at each start:
     caretrace start --passphrase-file FILE. Keep a copy. If the command is interrupted, run it again.
     """
     place = home_of(home)
@@ -197,7 +197,7 @@ def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
         raise usage_error("new keys are waiting for this node: finish caretrace members rekey first")
     if key.parent.stat().st_dev == place.key_file.parent.stat().st_dev:
         raise usage_error(
-            f"{key} is on the same disk as the node's keys: a thief could open them", "use another device"
+            f"{key} is on the same disk as the node's keys: a thief could decrypt them", "use another device"
         )
     if key.exists():
         fresh = Passphrases(key).of("the node")
@@ -210,7 +210,7 @@ def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
     fields["backup_needed"] = True
     runs = "The running node is not affected. " if running_pid(place) else ""
     after = f"{runs}Start it from now on with: --passphrase-file {key}"
-    after += f"\nMAKE A COPY OF {key}: nothing else opens the node's keys."
+    after += f"\nMAKE A COPY OF {key}: nothing else decrypts the node's keys."
     after += "\nMAKE A BACKUP NOW: caretrace backup create. Older backups open only with the old passphrase."
     after += "\nKeep the old passphrase in a safe until they have expired."
     return (
@@ -221,7 +221,7 @@ def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
 
 
 def _seal(home: Home, file: KeyFile, fresh: bytes, passphrases: Passphrases) -> None:
-    """Seal one file, unless an interrupted command has already done it."""
+    """Encrypt one file, unless an interrupted command has already done it."""
     if file.is_sealed:
         try:
             file.open_secrets(fresh)
