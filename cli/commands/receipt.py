@@ -90,14 +90,14 @@ def get(session: Session, transaction: str, out: Path | None) -> Answer:
 
 @receipt.command("line", example="caretrace receipt line pia 5f3a9c --out look.proof --node north")
 @click.argument("who", metavar="PATIENT")
-@click.argument("line", metavar="LINE", type=any_case)
-@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [LINE.proof]")
+@click.argument("line", metavar="ENTRY", type=any_case)
+@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [ENTRY.proof]")
 @reading
 def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answer:
-    """Fetch the proof of one line in a hospital's access log, verify it, and store it in a file.
+    """Fetch the inclusion proof of one entry in a hospital's access log, verify it, and store it in a file.
 
-    LINE is its id, or the first part of it, as caretrace audit patient --unfold shows it. The file shows this line and
-    the patient's hospital number, and no other line.
+    ENTRY is its id, or a prefix of it, as caretrace audit patient --unfold shows it. The file reveals this entry and
+    the patient's MRN, and no other entry.
     """
     # Imported late: no other kind of receipt needs the access log.
     from cli.access_log import AccessHistory, id_of, look_in
@@ -108,12 +108,12 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answe
     if len(found) != 1:
         hint = f"caretrace audit patient {who} --looks --unfold shows the ids"
         code, exit_code = ("id.ambiguous", Exit.USAGE) if found else ("log.not_found", Exit.NOT_FOUND)
-        raise CareTraceError(code, f"{len(found)} lines of {who} begin with {line}", hint=hint, exit_code=exit_code)
+        raise CareTraceError(code, f"{len(found)} entries of {who} begin with {line}", hint=hint, exit_code=exit_code)
     member, whole = found.pop()
     data = looks.proof(member, whole)
     fields = _proven_line(data, session.verify)
     if (fields["member"], fields["line"]) != (member, whole):
-        raise CareTraceError("receipt.invalid", "the node gave the proof of another line", exit_code=Exit.UNVERIFIED)
+        raise CareTraceError("receipt.invalid", "the node gave the proof of another entry", exit_code=Exit.UNVERIFIED)
     place = out or Path(f"{whole}.proof")
     write_private(place, data, replace=True)
     fields |= {"file": str(place), "bytes": len(data)}
@@ -143,7 +143,7 @@ def state(session: Session, what: str, names: tuple[str, ...], out: Path | None)
     fields = {**_proven_state(proven), "file": str(place), "bytes": len(data)}
     notes = [said_long_ago(proven.header.time_ms, session.genesis)]
     if what in ("participant", "research-rule") and proven.header.version >= SEALED_SINCE:
-        notes.append("This entry is only about public research rules. The patient may take part by a sealed one.")
+        notes.append("This entry is only about public research rules. The patient may take part by an encrypted one.")
     return _verified(fields, "\n".join(filter(None, notes)))
 
 
@@ -161,12 +161,12 @@ def _state_key(session: Session, what: str, names: Sequence[str]) -> bytes:
         except ValueError:
             key = b""
         if not 0 < len(key) <= STATE_KEY_BYTES_MAX:
-            raise usage_error(f"a key is one name: up to {2 * STATE_KEY_BYTES_MAX} hexadecimal digits")
+            raise usage_error(f"give one state key of up to {2 * STATE_KEY_BYTES_MAX} hexadecimal digits")
         return key
     forms = STATE_KEYS[what]
     if len(names) != len(forms):
         expected = " ".join(form.name if isinstance(form, IdKind) else form for form in forms)
-        raise usage_error(f"{what} is named by {len(forms)}: {expected or 'nothing'}")
+        raise usage_error(f"{what} takes these arguments: {expected or 'none'}")
     # Consents and exclusions are stored in the same table.
     word = "consent" if what == "exclusion" else what
     parts = [_key_part(session, form, name) for form, name in zip(forms, names, strict=True)]
@@ -203,8 +203,8 @@ def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | No
         known = load_epochs(read_input(epochs, EPOCHS_BYTES_MAX), founded) if epochs else None
         data = read_input(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
         if is_erasure_certificate(data):
-            # Imported late: it loads all commands for records.
-            from cli.commands.record.record import answer_erasure, certified_fields, with_reader_names
+            # Imported late: only an erasure certificate needs it.
+            from cli.commands.record.erasure import answer_erasure, certified_fields, with_reader_names
 
             proven = certified_fields(verify_erasure(data, founded, known))
             if session.locator.node_option:
@@ -237,7 +237,7 @@ def _genesis_of(session: Session) -> bytes:
 
 
 def _verified(fields: dict[str, Any], note: str = "") -> Answer:
-    """Answer with what a valid receipt proves. People need neither its raw bytes nor its size."""
+    """Show what a valid receipt proves. People need neither its raw bytes nor its size."""
     left_out = {"valid", "file", "bytes", "value", "fields", "quorum", "epoch"}
     if fields.get("actor_name"):
         left_out.add("actor")
@@ -272,7 +272,7 @@ def _proven(proven: Proven) -> dict[str, Any]:
 
 
 def _key_words(key: bytes) -> str:
-    """Write a key of the state with the name of its table: ``member/north``. An id is written as commands take it."""
+    """Format a state key with the name of its table: ``member/north``. An id is written as commands take it."""
     parts = key.partition(b"/")
     table, _, name = parts
     # An exclusion is stored as a consent, and the key does not say which it is.
@@ -285,7 +285,7 @@ def _key_words(key: bytes) -> str:
 
 
 def _proven_line(data: bytes, verify: Callable[[bytes], Proven]) -> dict[str, Any]:
-    """Check the proof of a line in a hospital's own log, and return what it proves."""
+    """Check the proof of an entry in a hospital's access log, and return what it proves."""
     try:
         proof = LINE_PROOF.decode(data)
         sealed_ms = check_line(proof, verify)

@@ -31,7 +31,7 @@ from cli.summary import Mark, Summary, counted
 )
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
 @click.option("--category", "categories", metavar="CODE", multiple=True, help="Only these records.  [all]")
-@click.option("--purpose", "code", metavar="CODE", help="What for, such as TREAT.  [PATRQT for your own records]")
+@click.option("--purpose", "code", metavar="CODE", help="Purpose of use, such as TREAT.  [PATRQT for your own records]")
 @click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
 @click.option("--as", "reader", metavar="NAME", help="Who reads.  [the only key in the wallet]")
 @click.option("--out", metavar="FOLDER", type=FOLDER, required=True, help="Where to write them.")
@@ -82,7 +82,7 @@ def export_records(
             else:
                 rows.append([record, read.file, read.bytes, "read"])
             progress.tell(len(came), len(wanted))
-    text = table(["RECORD", "FILE", "BYTES", "WHAT CAME OF IT"], rows, "no records")
+    text = table(["RECORD", "FILE", "BYTES", "OUTCOME"], rows, "no records")
     lacks = fields_of(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
     fields = {"out": str(out), "records": came, "missing": len(missing)} | lacks
     is_later = any(each.try_again for each in missing.values()) or will_pass(listed.gaps)

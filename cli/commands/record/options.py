@@ -20,7 +20,7 @@ def adding_again(command: Function) -> Function:
 
 
 def again_query(session: Session, again: Sequence[str], basis: str | None) -> dict[str, object]:
-    """Return the query for the options of ``adding_again``.
+    """Return the query for the options of ``reingest_options``.
 
     Raises:
         CareTraceError: only one of them is given.

@@ -1,12 +1,10 @@
-"""Turns files into records: reads a patient's FHIR R4 files as people have them, and files each resource."""
+"""``caretrace record import``: classifies a patient's FHIR R4 resources, and ingests each as a record."""
 
-import json
 import shlex
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 from io import BytesIO
@@ -24,60 +22,31 @@ from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations.record import FILE_RECORDS, PAIR_RECORDS
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.record import REGISTERED_MAX, TAGS_MAX
+from caretrace.protocol.record import REGISTERED_MAX
 from cli.command import Answer, Verb
-from cli.commands.patient.names import FilePatient, compare_patient
+from cli.commands.patient.names import compare_patient
+from cli.commands.record.bundle_reader import PatientBundle, Resource, read_file
 from cli.commands.record.options import adding_again, again_query
 from cli.layout import is_brief, printable, table
 from cli.options import writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted
-from node.formats.analysis.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
 from node.formats.analysis.classification import (
     NO_CONTENT,
     NOT_COMPARED,
-    PEOPLE_AND_PLACES,
     UNREAD,
     Classification,
     StatedFacts,
     classify,
     is_about_unread,
 )
-from node.formats.analysis.contents import documents_in, is_hl7
+from node.formats.analysis.contents import documents_in
 from node.formats.analysis.identity_keys import (
-    Facts,
-    facts_in,
-    file_parts,
-    medicine_of,
-    order_by_meta,
     referred_first,
-    title_of,
-    with_names,
 )
-from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
+from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import (
-    as_utf8,
-    documents_in_xml,
-    entries_in_xml,
-    is_dicom,
-    is_markup,
-    parse_resource,
     resource_in_pieces,
-    resource_in_xml,
-)
-from node.formats.fhir.patient_matching import (
-    PatientNames,
-    demographics_of,
-    merged_ids,
-    merged_numbers,
-    numbers_of,
-    one_line,
-    patient_numbers,
-    references_of,
-    said,
-    same_people,
-    shared_numbers,
-    trait_elements,
 )
 
 T = TypeVar("T")
@@ -95,7 +64,7 @@ _AMENDS = {"corrected": "corrects", "withdrawn": "withdraws"}
 _COUNTED_AS = {
     "corrects": "corrections",
     "withdraws": "withdrawn",
-    "is filed more strictly than": "filed more strictly",
+    "is classified more strictly than": "classified more strictly",
     "moved from": "moved here",
     "question": "left out: question",
     "erased by the patient": "left out: erased",
@@ -103,10 +72,10 @@ _COUNTED_AS = {
 
 
 class _Row(NamedTuple):
-    """An entry of the file by its number, and what the node has made of it."""
+    """A Bundle entry with its position, and the node's ingest result."""
 
     entry: int
-    resource: "Resource"
+    resource: Resource
     made: FiledRecord
 
     @property
@@ -115,10 +84,10 @@ class _Row(NamedTuple):
 
     @property
     def now(self) -> tuple[str, str]:
-        """What came of it, and the other record that these words are about."""
+        """The outcome as text, and the other record that it refers to."""
         made = self.made
         if made.amends:
-            return _AMENDS.get(made.answer, "is filed more strictly than"), made.amends
+            return _AMENDS.get(made.answer, "is classified more strictly than"), made.amends
         return ("moved from", made.moved_from) if made.moved_from else (_NOW.get(made.answer, "added"), "")
 
     @property
@@ -154,8 +123,8 @@ class _Sending(NamedTuple):
 )
 @click.argument("path", metavar="BUNDLE", type=click.Path(path_type=Path, exists=True))
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
-@click.option("--confirm", metavar="NUMBER", help="The patient's number or id in the file: confirms who they are.")
-@click.option("--dry-run", is_flag=True, help="Show how each record would be filed; store nothing.")
+@click.option("--confirm", metavar="MRN", help="The patient's MRN or id in the file: confirms who they are.")
+@click.option("--dry-run", is_flag=True, help="Show how each record would be classified; store nothing.")
 @click.option("--system", metavar="NAME", help="The system or program that made the file.  [import]")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: 7=r-… or 7=new.")
 @adding_again
@@ -183,7 +152,7 @@ def import_bundle(
     If it is unclear which record an entry belongs to, the import leaves it out and continues. It then lists its
     questions, and exits with 1.
 
-    The hospital remembers which numbers a patient has in its files. It refuses a file with another patient's number.
+    The hospital remembers each patient's MRNs. It refuses a file with another patient's MRN.
     """
     patient, bundle = find_did(session, who), read_file(path)
     query: Json = {"patient": patient, "system": system, "by": by} | again_query(session, again, basis)
@@ -198,7 +167,7 @@ def import_bundle(
     if dry_run:
         records = [_filed_fields(resource) | {"record": None, "transaction": None} for resource in bundle.resources]
     else:
-        with _telling(rows), Progress("handed in", "entries") as progress:
+        with _telling(rows), Progress("submitted", "entries") as progress:
             _add(session, bundle, sending, rows, progress)
         records = [row.fields for row in rows]
     fields = {"patient": patient, "records": records, "labels_left_out": left_out, "dry_run": dry_run}
@@ -207,7 +176,7 @@ def import_bundle(
     notes += _notes(bundle, left_out, is_planned=dry_run and is_brief())
     if dry_run:
         plan = show_plan([(resource.title, resource.filed) for resource in bundle.resources])
-        sentence = f"Nothing is stored. An import would file {counted(len(records), 'entry', 'entries')} like this."
+        sentence = f"Nothing is stored. An import would classify {counted(len(records), 'entry', 'entries')} like this."
         return Answer(fields, plan, "\n".join(notes)).listing(records, sentence)
     shown = [[row.made.record, row.resource.filed.categories, " ".join(row.now).strip()] for row in rows]
     questions = [row for row in rows if row.made.answer == "ask"]
@@ -219,12 +188,12 @@ def import_bundle(
 
 
 def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
-    """Count the entries by their main category, and by what came of them."""
+    """Count the entries by their main category, and by outcome."""
     results = [_COUNTED_AS.get(row.now[0], row.now[0]) for row in rows]
     counts, totals = Counter(zip((row.resource.category for row in rows), results, strict=True)), Counter(results)
     kinds, columns = sorted({kind for kind, _ in counts}), sorted(totals, key=lambda each: (each != "added", each))
     lines = [[kind, *(counts[kind, each] or None for each in columns)] for kind in kinds]
-    sentence = f"Added {totals['added']:,} of {counted(len(rows), 'entry', 'entries')} to {patient}'s file."
+    sentence = f"Added {totals['added']:,} of {counted(len(rows), 'entry', 'entries')} to {patient}'s chart."
     mark = Mark.WARNING if not rows or any(row.made.answer in ("ask", "erased") for row in rows) else Mark.GOOD
     return Summary(sentence, body=table(["CATEGORY", *map(str.upper, columns)], lines, ""), mark=mark)
 
@@ -236,7 +205,7 @@ def _parse_answer(session: Session, text: str, count: int) -> tuple[int, str]:
     return int(entry), _NEW if record.lower() == _NEW else find_id(session, IdKind.RECORD, record)
 
 
-def _add(session: Session, bundle: "PatientBundle", sending: _Sending, rows: list[_Row], progress: Progress) -> None:
+def _add(session: Session, bundle: PatientBundle, sending: _Sending, rows: list[_Row], progress: Progress) -> None:
     """Send all resources to the node, and wait for their commits."""
     # A Binary does not say itself that it was entered in error, so the node would add it.
     resources = [*bundle.resources, *(each for each in bundle.withdrawn if each.type != "Binary")]
@@ -272,7 +241,7 @@ def _add(session: Session, bundle: "PatientBundle", sending: _Sending, rows: lis
             await_commit(session, transaction, time.monotonic())
 
 
-def _pairings(session: Session, resources: Sequence["Resource"], sending: _Sending) -> list[dict[str, Any]]:
+def _pairings(session: Session, resources: Sequence[Resource], sending: _Sending) -> list[dict[str, Any]]:
     """Let the node see the whole file first: entries that lie side by side are different records."""
     body = msgspec.msgpack.encode([msgspec.Raw(each.packed_facts) for each in resources])
     query = {name: sending.query[name] for name in ("patient", "system")}
@@ -281,7 +250,7 @@ def _pairings(session: Session, resources: Sequence["Resource"], sending: _Sendi
     return _for_each(part_of(found, "pairings", list[Json]), resources)
 
 
-def _parcels(resources: Sequence["Resource"], count_max: Callable[[], int]) -> Iterator[list[int]]:
+def _parcels(resources: Sequence[Resource], count_max: Callable[[], int]) -> Iterator[list[int]]:
     """Yield the positions of resources in batches, each resource after those that it refers to."""
     parcel, size_bytes = list[int](), 0
     for place in referred_first(resources):
@@ -293,8 +262,8 @@ def _parcels(resources: Sequence["Resource"], count_max: Callable[[], int]) -> I
     yield parcel
 
 
-def _stated(resource: "Resource", records: dict[str, str], answer: str | None) -> dict[str, Any]:
-    """Describe a resource as ``node.servers.api.record`` requires. ``records`` are those of earlier entries."""
+def _stated(resource: Resource, records: dict[str, str], answer: str | None) -> dict[str, Any]:
+    """Describe a resource as the node's ingest route requires. ``records`` are those of earlier entries."""
     filed = resource.filed
     stated = {"content": resource.content, "category": ",".join(filed.categories), "sensitivity": filed.labels}
     stated |= {"date": filed.days or "", "guessed": filed.guessed_labels, "url": resource.url}
@@ -328,7 +297,7 @@ def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> 
 def _for_each(answers: list[T], asked: Sized) -> list[T]:
     if len(answers) != len(asked):
         raise CareTraceError(
-            "node.bad_answer", "the node answered for another number of records", exit_code=Exit.UNVERIFIED
+            "node.bad_answer", "the node's response has the wrong number of records", exit_code=Exit.UNVERIFIED
         )
     return answers
 
@@ -356,16 +325,16 @@ def _open_points(rows: Sequence[_Row], command: str) -> list[str]:
     return notes + ([f"{len(questions)} question{'s' * (len(questions) > 1)}"] if questions else [])
 
 
-def _filed_fields(resource: "Resource") -> Json:
+def _filed_fields(resource: Resource) -> Json:
     about: Json = {"type": resource.type, "title": resource.title, "source": resource.source}
     about |= {"lacks_medicine": True} if resource.lacks_medicine else {}
     return about | show_filed(resource.filed)
 
 
-def _notes(bundle: "PatientBundle", left_out: Sequence[str], *, is_planned: bool) -> list[str]:
+def _notes(bundle: PatientBundle, left_out: Sequence[str], *, is_planned: bool) -> list[str]:
     notes = []
     if left_out:
-        notes.append(f"security labels that are no sensitivities were left out: {', '.join(left_out)}")
+        notes.append(f"security labels that are not sensitivities were left out: {', '.join(left_out)}")
     if bundle.withdrawn:
         titles = ", ".join(resource.title for resource in bundle.withdrawn)
         notes.append(f"entered in error, so not added as new records: {titles}")
@@ -378,9 +347,9 @@ def _notes(bundle: "PatientBundle", left_out: Sequence[str], *, is_planned: bool
             )
         notes += [f"{resource.title}: {printable(each)}" for each in resource.filed.guesses if is_about_unread(each)]
     if not is_planned and (guessed := sum(bool(resource.filed.guesses) for resource in bundle.resources)):
-        notes.append(f"{guessed} of {len(bundle.resources)} records were filed by a guess; --dry-run shows it")
+        notes.append(f"{guessed} of {len(bundle.resources)} records were classified by a guess; --dry-run shows it")
     if any(resource.type == "Consent" for resource in bundle.resources):
-        notes.append("a Consent in the Bundle is kept as a record, and rules nothing; see: caretrace consent import")
+        notes.append("a Consent in the Bundle is kept as a record, and is not enforced; see: caretrace consent import")
     return notes
 
 
@@ -410,11 +379,11 @@ def _with_records(error: CareTraceError, rows: Sequence[_Row]) -> CareTraceError
     return error
 
 
-# --- Filing one file --------------------------------------------------------------------------------------------------
+# --- Classifying one file ---------------------------------------------------------------------------------------------
 
 
 def filed_as(path: Path, stated: StatedFacts) -> Classification:
-    """Decide how a file is filed. For pictures and other unreadable content, the user's options decide.
+    """Determine a file's categories, dates and labels. For unreadable content, such as pictures, ``stated`` decides.
 
     Raises:
         CareTraceError: it looks like FHIR or CDA and cannot be parsed, or has a duplicate name in an object.
@@ -435,7 +404,7 @@ def filed_as(path: Path, stated: StatedFacts) -> Classification:
 
 
 def show_filed(filed: Classification) -> dict[str, Any]:
-    """Return how a record is filed, as fields."""
+    """Return a classification as output fields."""
     return {
         "category": filed.categories[0],
         "categories": filed.categories,
@@ -454,586 +423,6 @@ def missing_in(name: str, filed: Classification) -> list[str]:
 
 
 def show_plan(records: Sequence[tuple[str, Classification]]) -> str:
-    """Write how records would be filed, as a table."""
+    """Format how records would be classified, as a table."""
     rows = [[name, filed.categories, filed.days, filed.labels, "; ".join(filed.guesses)] for name, filed in records]
     return table(["WHAT", "CATEGORIES", "DAYS", "SENSITIVITY", "GUESSED"], rows, "no clinical resources")
-
-
-# --- Reading files ----------------------------------------------------------------------------------------------------
-
-
-_BUNDLE_BYTES_MAX = 64 << 20
-_LINES = (".ndjson", ".jsonl")
-_COMPRESSED = (b"\x1f\x8b", b"PK\x03\x04", b"7z\xbc\xaf", b"Rar!")
-_SINGLE_FILES: tuple[tuple[str, str, Callable[[bytes], bool]], ...] = (
-    ("a DICOM file", "imaging", is_dicom),
-    ("HL7 version 2", "document", is_hl7),
-    ("a PDF", "document", lambda content: content.startswith(b"%PDF-")),
-)
-_WHOLE = ("document", "message")
-"""Bundles that belong together: within another Bundle each of them is one record."""
-_WRAPPER_DEPTH_MAX = 8
-_decode_level = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[msgspec.Raw]).decode
-
-
-class BundleError(CareTraceError):
-    """A file or folder does not contain FHIR R4 resources of one patient."""
-
-    def __init__(self, message: str, hint: str | None = None) -> None:
-        """Say what it contains instead."""
-        super().__init__("input.no_bundle", message, hint=hint)
-
-
-class _BundleEntry(msgspec.Struct):
-    resource: msgspec.Raw = msgspec.Raw(b"null")
-    full_url: Any = msgspec.field(default=None, name="fullUrl")
-    request: Any = None
-
-
-class _Bundle(msgspec.Struct, tag_field="resourceType", tag="Bundle"):
-    entry: list[_BundleEntry] | None = None
-    meta: Any = None
-    link: Any = None
-
-
-@dataclass(frozen=True, slots=True)
-class Entry:
-    """One resource of a file: its bytes, and the name by which others in the file refer to it."""
-
-    kind: str
-    content: bytes
-    url: Any = None
-
-    @property
-    def resource(self) -> dict[str, Any]:
-        """The resource, parsed each time, because all parsed resources of a file would need much memory."""
-        if is_markup(self.content):
-            return resource_in_xml(self.content) or {}
-        resource: dict[str, Any] = json.loads(self.content, parse_float=str, parse_constant=str)
-        return resource
-
-    @property
-    def id(self) -> str:
-        """Its id. A resource without one has that of its address: ``http://ehr.example/fhir/Patient/17``."""
-        _, is_address, own = str(self.url).rpartition(f"/{self.kind}/")
-        return str(self.resource.get("id") or (own if is_address else ""))
-
-    @property
-    def in_bundle(self) -> BundleEntry:
-        """The resource with its names."""
-        url, own_id = self.url if isinstance(self.url, str) else None, self.id
-        return BundleEntry(self.kind, self.content, url, f"{self.kind}/{own_id}" if own_id else "")
-
-
-@dataclass(frozen=True, slots=True)
-class FileContent:
-    """The content of files.
-
-    ``labels`` belong to a whole Bundle, and no entry has them, so each entry may be meant. ``notes`` are for the user:
-    guesses, and warnings of the server that wrote the file.
-    """
-
-    entries: list[Entry] = field(default_factory=list)
-    labels: list[str] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-
-
-def _read_entries(path: Path) -> FileContent:
-    """Read a file, or all JSON, NDJSON and XML files of a folder.
-
-    Raises:
-        BundleError: there is none, it is too large, or one is neither FHIR nor CDA.
-    """
-    suffixes = (".json", ".xml", *_LINES)
-    paths = sorted(each for each in path.iterdir() if each.suffix.lower() in suffixes) if path.is_dir() else [path]
-    if not paths:
-        raise BundleError(f"{path} contains no .json, .ndjson or .xml file")
-    if any(not each.is_file() for each in paths):
-        raise BundleError(f"{next(each for each in paths if not each.is_file())} is not a file")
-    if sum(each.stat().st_size for each in paths) > _BUNDLE_BYTES_MAX:
-        raise BundleError(f"{path} is larger than {_BUNDLE_BYTES_MAX} bytes")
-    read = FileContent()
-    for each in paths:
-        try:
-            _read_file(each, read, is_alone=len(paths) == 1)
-        except msgspec.ValidationError:
-            raise BundleError(f"{each} is not a FHIR Bundle") from None
-        except FhirError as error:
-            raise BundleError(f"{each}: {error}") from None
-        except (ValueError, RecursionError) as error:
-            raise BundleError(f"{each} is not JSON: {error}") from None
-    return read
-
-
-def _read_file(path: Path, read: FileContent, *, is_alone: bool) -> None:
-    content = path.read_bytes()
-    if content.startswith(_COMPRESSED):
-        raise BundleError(f"{path} is a compressed file", hint="unpack it, and import the file or folder in it")
-    for name, category, is_of_format in _SINGLE_FILES:
-        if is_of_format(content):
-            command = f"caretrace record add {shlex.quote(str(path))} --patient PATIENT --category {category}"
-            raise BundleError(f"{path} is {name}, not FHIR", hint=f"add it as one record: {command}")
-    found: list[Entry | None]
-    if is_markup(content):
-        found, meta = _markup(path, content)
-    else:
-        data, guess = as_utf8(content)
-        if guess:
-            read.notes.append(f"{path.name} {guess}")
-        if path.suffix.lower() in _LINES:
-            found, meta = _without_bundles(_entries_in_lines(data), read.notes)
-        else:
-            found, meta = _bundle_or_resources(data, read.notes, is_alone=is_alone)
-    entries = [entry for entry in found if entry]
-    read.labels.extend([each for each in bundle_labels(meta, (e.resource for e in entries)) if each not in read.labels])
-    read.notes.extend(warning for each in entries for warning in _warnings(each))
-    read.entries.extend(each for each in entries if each.kind != "OperationOutcome")
-
-
-def _markup(path: Path, content: bytes) -> tuple[list[Entry | None], Any]:
-    """Return the entries and the ``meta`` of FHIR in XML, or a CDA document with its patient.
-
-    The numbers in a CDA document say who the patient is; it gives them no id.
-    """
-    document = resource_in_xml(content)
-    if document is None:
-        try:
-            documents_in_xml(content)
-        except ValueError as error:
-            raise BundleError(f"{path} is neither FHIR nor a CDA document that can be read: {error}") from None
-        raise BundleError(f"{path} is neither FHIR nor a CDA document")
-    resources = entries_in_xml(content)
-    if resources is None:
-        person = {name: value for name, value in document["contained"][0].items() if name != "id"}
-        return [Entry("Patient", json.dumps(person).encode()), Entry("Composition", content)], None
-    kinds = (resource_in_xml(each.content) or {} for each in resources)
-    found = [
-        Entry(printable(str(kind.get("resourceType", "unknown"))), each.content, each.url)
-        for each, kind in zip(resources, kinds, strict=True)
-    ]
-    return list(found), document.get("meta") if document["resourceType"] == "Bundle" else None
-
-
-def _bundle_or_resources(data: bytes, notes: list[str], *, is_alone: bool) -> tuple[list[Entry | None], list[Any]]:
-    """Return the entries of a Bundle, and the ``meta`` of it and of the Bundles in it.
-
-    A file may also contain one resource, or one on each line.
-
-    Resources that the Bundle reports as deleted are added to ``notes``.
-
-    Raises:
-        msgspec.ValidationError: the file contains something else, or only people while ``is_alone``.
-        ValueError: it is not JSON.
-    """
-    try:
-        bundle = msgspec.json.decode(data, type=_Bundle)
-    except msgspec.DecodeError as error:
-        try:
-            found = _entries_in_lines(data)
-        except msgspec.DecodeError:
-            found = [_parse_entry(data)]
-        kinds = {entry.kind for entry in found if entry} & R4_TYPES.keys()
-        if "Bundle" in kinds:
-            raise
-        if not kinds or (is_alone and kinds <= PEOPLE_AND_PLACES):
-            raise msgspec.ValidationError("it contains no records") from error
-        return found, []
-    if bundle.entry is None and (wrapped := list(_wrapped(data))):
-        notes.append("the file is not FHIR itself; the FHIR resources in it are read, and everything else is left out")
-        return _without_bundles(wrapped, notes)
-    if any(isinstance(link, dict) and link.get("relation") == "next" for link in _list(bundle.link)):
-        notes.append("the file is one page of a longer answer: import the other pages too")
-    requests = [entry.request for entry in bundle.entry or () if isinstance(entry.request, dict)]
-    deleted = [printable(str(each.get("url"))) for each in requests if each.get("method") == "DELETE"]
-    notes += [
-        f"{name} was deleted in the system that wrote the file; a record of it is not changed" for name in deleted
-    ]
-    found, metas = _without_bundles(
-        [_parse_entry(bytes(each.resource), each.full_url) for each in bundle.entry or ()], notes
-    )
-    return found, [bundle.meta, *metas]
-
-
-def _wrapped(data: bytes, depth: int = 0) -> Iterator[Entry | None]:
-    """Yield the resources in JSON of another form, such as the export of a patient's app. They keep their bytes."""
-    if depth > _WRAPPER_DEPTH_MAX or not data.lstrip().startswith((b"{", b"[")) or b'"resourceType"' not in data:
-        return
-    value = _decode_level(data)
-    if isinstance(value, dict) and "resourceType" in value:
-        yield from [_parse_entry(data)] if depth else ()
-        return
-    for each in value.values() if isinstance(value, dict) else value:
-        yield from _wrapped(bytes(each), depth + 1)
-
-
-def _without_bundles(entries: Sequence[Entry | None], notes: list[str]) -> tuple[list[Entry | None], list[Any]]:
-    """Replace each Bundle, such as one of the answers to several searches, by its entries. Return its ``meta`` too."""
-    found, metas = list[Entry | None](), list[Any]()
-    for each in entries:
-        if each and each.kind == "Bundle" and each.resource.get("type") not in _WHOLE:
-            answer, more = _bundle_or_resources(each.content, notes, is_alone=False)
-            found += answer
-            metas += more
-        else:
-            found.append(each)
-    return found, metas
-
-
-def _entries_in_lines(data: bytes) -> list[Entry | None]:
-    lines = msgspec.json.Decoder(msgspec.Raw).decode_lines(data)
-    if len(lines) == 1 and bytes(lines[0]).startswith(b"["):
-        lines = msgspec.json.decode(lines[0], type=list[msgspec.Raw])
-    return [_parse_entry(bytes(line)) for line in lines]
-
-
-def _list(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else []
-
-
-def _parse_entry(content: bytes, url: Any = None) -> Entry | None:
-    resource = parse_resource(content)
-    if not isinstance(resource, dict):
-        return None
-    return Entry(printable(str(resource.get("resourceType", "unknown"))), content, url)
-
-
-def _warnings(entry: Entry) -> Iterator[str]:
-    """Yield the warnings that a server has added to its own answer."""
-    issues = entry.resource.get("issue") if entry.kind == "OperationOutcome" else None
-    for issue in issues if isinstance(issues, list) else []:
-        if isinstance(issue, dict):
-            details = issue.get("details")
-            words = issue.get("diagnostics") or (details.get("text") if isinstance(details, dict) else None)
-            yield f"the server that wrote the file says: {printable(str(words or issue.get('code')))}"
-
-
-def _kinds_of(entries: Sequence[Entry]) -> dict[str, str]:
-    """Return the type of each entry by the names that others may use: its ``fullUrl``, and ``Type/id``."""
-    by_id = {f"{each.kind}/{name}": each.kind for each in entries if (name := each.id)}
-    return by_id | {each.url: each.kind for each in entries if isinstance(each.url, str)}
-
-
-# --- One patient's resources ------------------------------------------------------------------------------------------
-# People (Patient, Practitioner, Organization …) are not records; every other resource becomes one.
-
-
-_WITH_AUTHOR = frozenset(
-    {"MedicationRequest", "MedicationStatement", "MedicationDispense", "MedicationAdministration"}
-    | {"DocumentReference", "DiagnosticReport", "Composition", "ClinicalImpression"}
-)
-_REFUSALS_SHOWN = 5
-_NUMBERS_SHOWN = 3
-_MANY = "a Bulk Data export of many patients, or its deletions, is for: caretrace source import EXPORT"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Resource:
-    """One resource of a file, ready to be sealed: ``content`` has the exact bytes of the file.
-
-    ``source`` is the name by which references in the file use it, its ``fullUrl`` or ``Type/id``; ``name`` is always
-    the latter. FHIR distinguishes 7.10 from 7.1, so numbers must not be rewritten.
-    """
-
-    type: str
-    title: str
-    filed: Classification
-    content: bytes
-    source: str | None = None
-    name: str = ""
-    url: str = ""
-    packed_facts: bytes = b""
-    lacks_medicine: bool = False
-
-    @property
-    def facts(self) -> Facts:
-        """What identifies it. They are kept as MessagePack, which needs a tenth of the memory."""
-        return msgspec.msgpack.decode(self.packed_facts, type=Facts)
-
-    @property
-    def category(self) -> str:
-        """The main category: the strictest."""
-        return self.filed.categories[0]
-
-    @property
-    def date(self) -> str | None:
-        """The earliest day that the resource is about."""
-        return self.filed.first_day or None
-
-    @property
-    def labels(self) -> tuple[str, ...]:
-        """Its security labels, also those that are not sensitivities."""
-        return (*self.filed.labels, *self.left_out)
-
-    @property
-    def left_out(self) -> tuple[str, ...]:
-        """Its security labels that are not sensitivities."""
-        return tuple(map(printable, self.filed.labels_left_out))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PatientBundle(FilePatient):
-    """One patient's files: the first name for a wallet name, the physician they name, and the records.
-
-    ``withdrawn`` are the resources that their source marks as entered in error. ``notes`` are for the user.
-    """
-
-    path: Path
-    petname: str
-    physician: str | None
-    resources: tuple[Resource, ...]
-    withdrawn: tuple[Resource, ...] = ()
-    notes: tuple[str, ...] = ()
-
-
-def read_folder(folder: Path, pass_over: Callable[[str], None]) -> list[PatientBundle]:
-    """Read every Bundle in a folder, in the order of the file names.
-
-    Other JSON files are skipped; ``pass_over`` gets their names and the reasons.
-
-    Raises:
-        BundleError: it is not a folder, or has no Bundle with a Patient.
-    """
-    if not folder.is_dir():
-        raise BundleError(f"{folder} is not a folder")
-    bundles = []
-    for path in sorted(folder.glob("*.json")):
-        try:
-            if path.is_dir():
-                raise BundleError(f"{path} is not a file")
-            bundles.append(read_file(path))
-        except BundleError as error:
-            pass_over(error.message)
-    if not bundles:
-        raise BundleError(f"{folder} does not contain a FHIR R4 Bundle with a Patient")
-    return bundles
-
-
-def read_file(path: Path) -> PatientBundle:
-    """Read one patient's Bundle or NDJSON file, or a folder of them.
-
-    Raises:
-        BundleError: too large, not FHIR, not about exactly one patient, or with a record that may be another person's.
-    """
-    if not path.exists():
-        raise BundleError(f"{path} is not a file")
-    read = _read_entries(path)
-    records = [each for each in read.entries if each.kind not in PEOPLE_AND_PLACES]
-    people, names = _patient_of_file(path, read.entries, records)
-    person = people[0] if people else {}
-    records = _with_parts(path, records)
-    displays = _authors(read.entries) | _medicines(records)
-    records = [
-        replace(each, content=with_names(each.content, displays)) if each.kind in _WITH_AUTHOR else each
-        for each in records
-    ]
-    resources = _classified(path, records, names, read.labels)
-    if any(len(each.filed.labels) > TAGS_MAX for each in resources):
-        raise BundleError(f"{path} labels a resource with more than {TAGS_MAX} sensitivities")
-    physicians = [each.resource for each in read.entries if each.kind == "Practitioner"]
-    return PatientBundle(
-        path=path,
-        petname=_petname(person) or _letters(path.stem) or "patient",
-        physician=_petname(physicians[0]) if physicians else None,
-        resources=tuple(each for each in resources if not each.filed.is_withdrawn),
-        withdrawn=tuple(each for each in resources if each.filed.is_withdrawn),
-        notes=tuple(read.notes),
-        person=_described(person, names),
-        numbers=(
-            *sorted(
-                f"{system}|{value}" for system, value in names.identifiers.difference(*map(shared_numbers, people))
-            ),
-            *sorted(f"|{each}" for each in names.ids),
-        ),
-        traits=tuple(map(trait_elements, people)),
-        merged_ids=tuple(sorted(f"|{each}" for one in people for each in merged_ids(one))),
-    )
-
-
-def _with_parts(path: Path, records: list[Entry]) -> list[Entry]:
-    """Insert Binaries and Medications into the resources that refer to them. The others stay records of their own."""
-    if not any(each.kind in PART_TYPES for each in records):
-        return records
-    try:
-        done = insert_parts([each.in_bundle for each in records])
-    except FhirError as error:
-        raise BundleError(f"{path}: {error}") from None
-    kept = ((place, each) for place, each in enumerate(records) if place not in done.wholes)
-    return [replace(each, content=done.contents.get(place, each.content)) for place, each in kept]
-
-
-def _medicines(records: Sequence[Entry]) -> dict[str, str]:
-    """Return the names of the Medications that could not be inserted, as in XML, by the references to them."""
-    named = ((each.in_bundle, title_of(each.resource)) for each in records if each.kind == "Medication")
-    return {name: title for each, title in named for name in (each.source, each.name) if name and title != each.type}
-
-
-def _authors(entries: Sequence[Entry]) -> dict[str, str]:
-    """Return the names of a file's practitioners, by the references to them and to their roles."""
-    names: dict[str, str] = {}
-    for kind in ("Practitioner", "PractitionerRole"):
-        for entry in (each for each in entries if each.kind == kind):
-            resource = entry.resource
-            person = names.get(str(next(values_at(resource, "practitioner.reference"), "")))
-            titles = [each for each in values_at(resource, "name.prefix") if isinstance(each, str)]
-            if name := person or demographics_of([resource]).name:
-                for reference in (entry.url, entry.id and f"{kind}/{entry.id}"):
-                    if reference and isinstance(reference, str):
-                        names[reference] = one_line(" ".join((*titles[:1], name)))
-    return names
-
-
-def _patient_of_file(
-    path: Path, entries: Sequence[Entry], records: Sequence[Entry]
-) -> tuple[list[dict[str, Any]], PatientNames]:
-    """Return the Patient resources, the active ones first, and all names by which records may refer to the patient."""
-    patients = [each for each in entries if each.kind == "Patient"]
-    same = same_people([(each.resource, [each.url] if isinstance(each.url, str) else []) for each in patients])
-    if len(same) > 1:
-        raise BundleError(f"{path} contains {len(same)} patients; an import must be about one patient", _MANY)
-    if not patients:
-        return [], _named_by_records(path, entries, records)
-    people = sorted((each.resource for each in patients), key=lambda each: each.get("active") is False)
-    ids = frozenset(each.id for each in patients if each.id).union(*map(merged_ids, people))
-    urls = frozenset(each.url for each in patients if isinstance(each.url, str))
-    numbers = frozenset[tuple[str, str]]().union(*map(numbers_of, people), *map(merged_numbers, people))
-    others = {name: kind for name, kind in _kinds_of(entries).items() if kind != "Patient"}
-    return people, PatientNames(ids, urls, numbers, others)
-
-
-def _named_by_records(path: Path, entries: Sequence[Entry], records: Sequence[Entry]) -> PatientNames:
-    """Return the one patient that all records of a search result name, if it has no Patient entry."""
-    resources = [each.resource for each in records]
-    references = [reference for each in resources for _, reference in references_of(each)]
-    named = {said(reference).partition("/_history/")[0] for reference in references if "Patient/" in said(reference)}
-    if not named and (numbers := [each for resource in resources for each in patient_numbers(resource)]):
-        if same := frozenset.intersection(*numbers):
-            return PatientNames(identifiers=same, entries=_kinds_of(entries))
-        raise BundleError(f"{path} contains {len({*numbers})} patients; an import must be about one patient", _MANY)
-    if len(named) != 1:
-        raise BundleError(f"{path} contains {len(named)} patients; an import must be about one patient", _MANY)
-    (url,) = named
-    base, _, number = url.rpartition("Patient/")
-    return PatientNames(frozenset({number}), frozenset({url} if base else ()), entries=_kinds_of(entries))
-
-
-def _classified(
-    path: Path, records: Sequence[Entry], names: PatientNames, more_labels: Sequence[str]
-) -> list[Resource]:
-    """Classify all records. A record of another person refuses the whole file, because others may be mixed up too."""
-    found, refused = [], []
-    for each in records:
-        resource = each.resource
-        try:
-            filed = classify(resource, names, datetime.now(UTC).year + 1, StatedFacts(labels=tuple(more_labels)))
-        except FhirError as error:
-            refused.append(printable(str(error)))
-            continue
-        # The text comes from outside, and is shown on a terminal.
-        title = " ".join(printable(_title(resource)).split())
-        url = each.url if isinstance(each.url, str) else ""
-        facts = facts_in(each.content, resource, url=url)
-        name = facts.address.name or min(facts.numbers, default="")
-        found.append(
-            Resource(
-                type=each.kind,
-                title=title,
-                filed=filed,
-                content=each.content,
-                source=printable(url or name) or None,
-                name=name,
-                url=url,
-                packed_facts=_packed(facts),
-                lacks_medicine=medicine_of(resource) == "",
-            )
-        )
-    if refused:
-        more = f"; and {len(refused) - _REFUSALS_SHOWN} more" if len(refused) > _REFUSALS_SHOWN else ""
-        raise BundleError(
-            f"{path} holds records of somebody who is not the Bundle's patient: "
-            f"{'; '.join(refused[:_REFUSALS_SHOWN])}{more}",
-            hint="nothing was added; export this patient's records alone",
-        )
-    newest = _newest(found)
-    return [replace(each, filed=filed) for each, filed in zip(newest, file_parts(newest), strict=True)]
-
-
-def _packed(facts: Facts) -> bytes:
-    try:
-        return msgspec.msgpack.encode(facts)
-    except UnicodeEncodeError:
-        # Some programs cut a text in the middle of an emoji. The node can then only pair it by its content.
-        return msgspec.msgpack.encode(Facts(content=facts.content))
-
-
-def _described(person: dict[str, Any], names: PatientNames) -> str:
-    """Describe the patient of a file by name, date of birth and numbers, as far as it has them."""
-    name = next((each for each in _one_or_many(person.get("name")) if isinstance(each, dict)), {})
-    words = [*map(str, _one_or_many(name.get("given"))), str(name.get("family", "")) or str(name.get("text", ""))]
-    born = f"born {person['birthDate']}" if person.get("birthDate") else ""
-    numbers = (" or " if is_brief() else " ").join(
-        sorted({value for _, value in names.identifiers} | names.ids)[:_NUMBERS_SHOWN]
-    )
-    parts = (" ".join(word for word in words if word), born, f"number {numbers}" if numbers else "")
-    return printable(", ".join(part for part in parts if part)) or "somebody without a name or number"
-
-
-def _newest(resources: Sequence[Resource]) -> list[Resource]:
-    """Keep only the newest version of each resource, with the labels of all; a file may contain the whole history."""
-    kept: dict[object, Resource] = {}
-    for place, resource in enumerate(resources):
-        facts = resource.facts
-        # Several results may share an identifier. The node decides about all that are not plainly the same thing.
-        name = (
-            facts.address
-            if facts.address.name
-            else (
-                facts.numbers or place,
-                facts.codes or facts.words,
-                facts.day,
-                facts.moment,
-                facts.where,
-                facts.details,
-            )
-        )
-        before = kept.get(name)
-        order = order_by_meta(before.facts, facts) if before else ""
-        if before and order:
-            older, newer = (before, resource) if order == "newer" else (resource, before)
-            stated = (label for label in older.filed.labels if label not in older.filed.guessed_labels)
-            labels = tuple(dict.fromkeys((*newer.filed.labels, *stated)))
-            kept[name] = replace(newer, filed=replace(newer.filed, labels=labels))
-        else:
-            kept[place if before else name] = resource
-    return list(kept.values())
-
-
-def _petname(person: dict[str, Any]) -> str | None:
-    """Return the patient's first name that consists of letters only."""
-    for name in _one_or_many(person.get("name")):
-        for given in _one_or_many(name.get("given")) if isinstance(name, dict) else []:
-            if letters := _letters(str(given)):
-                return letters
-    return None
-
-
-def _letters(text: str) -> str:
-    return "".join(letter for letter in text.lower() if "a" <= letter <= "z")[:24]
-
-
-def _title(resource: dict[str, Any]) -> str:
-    for element in ("code", "medicationCodeableConcept", "vaccineCode", "type"):
-        for concept in _one_or_many(resource.get(element)):
-            if not isinstance(concept, dict):
-                continue
-            codings = [coding for coding in _one_or_many(concept.get("coding")) if isinstance(coding, dict)]
-            text = concept.get("text") or next((c["display"] for c in codings if c.get("display")), None)
-            if text:
-                return str(text)[:60]
-    return (medicine_of(resource) or "")[:60] or str(resource.get("resourceType", "unknown"))
-
-
-def _one_or_many(value: Any) -> list[Any]:
-    """Return a list, because some servers write a single element without one."""
-    if value is None:
-        return []
-    return value if isinstance(value, list) else [value]

@@ -1,4 +1,4 @@
-"""``record get --study``: writes the view of a record, which has no names, numbers or free text."""
+"""``record get --study``: writes the de-identified view of a record, without names, identifiers or free text."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -29,7 +29,7 @@ from node.hospital.research.encrypted_extracts import SingleView, open_signed
 
 _BUILT_HERE = (
     "warning: the custodian runs CareTrace 0.5.0 or older, and sent the whole record. This command has removed names, "
-    "numbers and free text, and has stored nothing else. Ask the custodian to upgrade."
+    "identifiers and free text, and has stored nothing else. Ask the custodian to upgrade."
 )
 _WITH_NAMES = (
     "This is the stored record, with its patient's name: the study's plan and the patient's consent permit it."
@@ -38,7 +38,7 @@ _WITH_NAMES = (
 
 @dataclass
 class Views:
-    """Reads for a study, to ``out``. Afterwards, ``fields`` and ``warning`` say what the researcher got."""
+    """Reads a record for a study into ``out``. Then ``fields`` and ``warning`` say what the researcher got."""
 
     session: Session
     key: Key

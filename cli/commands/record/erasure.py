@@ -1,0 +1,353 @@
+"""The commands of ``caretrace record`` for erasure and legal retention, and the certificate of an erasure."""
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from caretrace.answers.record import (
+    Erasure,
+    HolderAnswer,
+    Record,
+)
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import Json, as_answer, part_of
+from caretrace.client.lookup import ask, entries_of, fetch_state_receipt, find_id
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.client.wallet import Wallet
+from caretrace.client.writing import commit_each
+from caretrace.keys.did import encode_did
+from caretrace.keys.private_file import write_private
+from caretrace.operations.ledger import RECEIPT_FILE
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.record import (
+    ERASURE,
+    ERASURES,
+    FORGET_RECORD,
+    OneRecord,
+)
+from caretrace.protocol.codec import encode
+from caretrace.protocol.codes import RETENTION_BASES
+from caretrace.protocol.erasure_certificate import (
+    CERTIFICATE_VERSION,
+    HOLDERS,
+    RECEIPTS_MAX,
+    ErasureCertificate,
+    ErasureProven,
+    Holder,
+    verify_erasure,
+)
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.receipt import Proven
+from caretrace.protocol.record import (
+    RecordRetained,
+    RequestErasure,
+    RetainRecord,
+    forget_preimage,
+)
+from caretrace.protocol.signatures import sign
+from cli.command import Answer, Verb, wants_json
+from cli.commands.record.record import fetch_record_metadata
+from cli.layout import facts, for_a_file, short, table
+from cli.lookup import actor, whom_to_ask
+from cli.options import FILE, reading, signing, writing
+from cli.questions import confirm
+from cli.summary import Mark, counted
+from cli.times import END
+from cli.writing import write
+
+
+@click.command("erase", cls=Verb, example="caretrace record erase r-mfrgg --as pia --node north")
+@click.argument("record_id", metavar="RECORD")
+@click.option("--only", is_flag=True, help="This version alone, and not those that it corrects or that correct it.")
+@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key in the wallet]")
+@click.option("--yes", is_flag=True, help="Do not ask at a terminal whether a shortened id means this record.")
+@click.option("--forget", is_flag=True, help="Also remove the digests by which the hospital recognises it.")
+@signing
+def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bool, forget: bool) -> Answer:
+    """Erase a record permanently: every hospital that has its key destroys the key, and signs that it did.
+
+    From now on, no hospital serves it. If a law requires a hospital to keep it, the hospital says until when. Until
+    then, you and your delegates can read it. If the hospital keeps it for a legal claim, its physicians and clerks can
+    too. Copies that people made when they read it are not erased: caretrace record erasure shows who read it.
+
+    The hospital keeps keyed digests of the record, so that its next import does not add the record again. With
+    --forget it removes these too, also of a record that is erased already. The record may then come back.
+    """
+    record, key = find_id(session, IdKind.RECORD, record_id), session.only_key(who)
+    known = fetch_record_metadata(session, record)
+    versions = [record] if only else known.versions
+    standing = {version: _erasure_status(session, version) for version in versions}
+    asked = [version for version in versions if standing[version] == "not-requested"] or ([] if forget else [record])
+    if forget:
+        _require_custodian(session, versions)
+    # Scripts name the whole id, and may run at a terminal too.
+    is_typed = record_id != record and sys.stdin.isatty() and sys.stderr.isatty()
+    if asked and is_typed and not yes and not wants_json():
+        _confirm_erasure(record, known, len(asked))
+    calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in asked]
+    secrets = session.open(key)
+    done = commit_each(session, key, secrets, "record.request_erasure", calls) if calls else []
+    rows = [
+        {"record": version, "transaction": each.proven.transaction.id.hex(), "height": each.proven.header.height}
+        for version, each in zip(asked, done, strict=True)
+    ]
+    lines = [f"{version}  asked for; see: caretrace record erasure {version}" for version in asked]
+    for version in versions if forget else ():
+        signature = sign(secrets["signing"], forget_preimage(session.genesis.chain_id, IdKind.RECORD.parse(version)))
+        session.node.post_msgpack(FORGET_RECORD.path(record=version), signature, Json)
+        lines.append(f"{version}  forgotten; an import can add it again")
+    said = [f"Requested the erasure of {counted(len(asked), 'version')}."] if asked else []
+    said += ["The record is forgotten: an import can add it again."] * forget
+    return Answer({"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines)).said(
+        " ".join(said), *(f"see: caretrace record erasure {short(each)}" for each in asked)
+    )
+
+
+def _require_custodian(session: Session, versions: list[str]) -> None:
+    """Check before an erasure that the node has the digests of all versions."""
+    for version in versions:
+        custodian = session.present_name(fetch_record_metadata(session, version).custodian)
+        if custodian != session.status.member:
+            hint = f"ask the node of {custodian}, and add --only for this version; nothing was erased"
+            raise CareTraceError("access.not_custodian", f"only {custodian} can forget {version}", hint=hint)
+
+
+def _confirm_erasure(record: str, known: Record, versions: int) -> None:
+    told = {"record": record, "category": known.category, "year": known.year, "custodian": known.custodian}
+    with for_a_file():  # With the whole id, because the user has typed only its beginning.
+        click.echo(f"{facts((told | {'versions to erase': versions}).items())}\n", err=True)
+    if not confirm("Erase it permanently? Nobody can undo this"):
+        raise CareTraceError("record.not_confirmed", "not confirmed; nothing was erased")
+
+
+def _erasure_status(session: Session, record: str) -> str:
+    return ask(session, ERASURE, OneRecord(record))[0].status
+
+
+@click.command(
+    "erasure",
+    cls=Verb,
+    example="caretrace record erasure r-mfrgg --node north\n"
+    "caretrace record erasure r-mfrgg --out erased.certificate --node north",
+)
+@click.argument("record_id", metavar="RECORD")
+@click.option("--out", metavar="FILE", type=FILE, help="Write the certificate, which receipt verify checks offline.")
+@reading
+def erasure(session: Session, record_id: str, out: Path | None) -> Answer:
+    """Show the progress of an erasure: each hospital's answer, missing answers, and who had read the record.
+
+    It is complete once every hospital with the key has destroyed it, or named the law that requires it to keep the
+    record. If a hospital was removed from the network before it answered, the erasure stays incomplete, and the command
+    says so.
+    """
+    record = find_id(session, IdKind.RECORD, record_id)
+    found, shown = ask(session, ERASURE, OneRecord(record))
+    if out is None:
+        return answer_erasure(session.wallet, shown)
+    data = _fetch_certificate(session, IdKind.RECORD.parse(record), found)
+    write_private(out, data, replace=True)
+    fields = shown | {"file": str(out), "bytes": len(data)}
+    return answer_erasure(session.wallet, fields)
+
+
+@click.command("erasures", cls=Verb, example="caretrace record erasures --node north")
+@reading
+def erasures(session: Session) -> Answer:
+    """List the records that the node's member still has to erase.
+
+    The node erases them itself, unless a law delays it.
+    """
+    member, found = session.status.member, list(entries_of(session, ERASURES, NoQuestion(), Erasure))
+    rows = []
+    for each, _ in found:
+        own = next(holder for holder in each.holders if member in (holder.member, holder.present_member))
+        rows.append([each.record, each.requested or "copy taken back", own.basis, own.until])
+    text = table(["RECORD", "ASKED FOR", "KEPT BECAUSE OF", "UNTIL"], rows, "nothing is to be erased")
+    return Answer({"member": member, "erasures": [fields for _, fields in found]}, text).listing(
+        rows, f"{member} still has to erase {counted(len(rows), 'record')}."
+    )
+
+
+@click.command(
+    "retain",
+    cls=Verb,
+    example="caretrace record retain r-mfrgg --basis legal-claims --until 2031-12-31 --node north",
+)
+@click.argument("record_id", metavar="RECORD")
+@click.option(
+    "--basis",
+    required=True,
+    type=click.Choice(list(RETENTION_BASES)),
+    help="; ".join(f"{name}: {words}" for name, words in RETENTION_BASES.items()) + ".",
+)
+@click.option("--until", "until_s", type=END, required=True, help="Until when.")
+@writing
+def retain(session: Session, record_id: str, basis: str, until_s: int) -> Answer:
+    """State the law that requires the node's member to keep a record even if the patient wants it erased.
+
+    The patient sees this on the ledger. After the patient has asked for the erasure, only the patient and their
+    delegates can read the record, and it is destroyed when the period ends. To set this for all records, use the node's
+    settings retain_years and retain_basis.
+
+    This member's physicians and clerks can read a record that it keeps for legal-claims:
+    caretrace record get --purpose HLEGAL. The patient's trail shows each read before the record opens.
+    """
+    record = find_id(session, IdKind.RECORD, record_id)
+    arguments = RetainRecord(IdKind.RECORD.parse(record), basis, until_s)
+    return write(
+        session,
+        None,
+        "record.retained",
+        arguments,
+        lambda done: {"record": IdKind.RECORD.id(done.event(RecordRetained).record), "basis": basis},
+        sponsored=True,
+    )
+
+
+# --- The certificate of an erasure ------------------------------------------------------------------------------------
+
+
+def _fetch_certificate(session: Session, record: bytes, shown: Erasure) -> bytes:
+    """Create the certificate for an erasure as a node has ``shown`` it, and verify it.
+
+    Raises:
+        CareTraceError: nobody has asked for the erasure, or it has more receipts than one file can contain.
+        ReceiptError: a receipt of the node does not verify.
+    """
+    if shown.transaction is None:
+        raise CareTraceError("record.not_to_erase", "the patient has not asked for its erasure")
+    holders = shown.holders
+    answers = [each.transaction or (each.removed and each.removed.transaction) for each in holders]
+    readings = [each.transaction for each in shown.readers or ()]
+    wanted = list(dict.fromkeys(str(each) for each in (shown.transaction, *answers, *readings) if each))
+    if len(wanted) > RECEIPTS_MAX:
+        raise CareTraceError(
+            "certificate.too_large", f"a certificate can have at most {RECEIPTS_MAX} receipts, not {len(wanted)}"
+        )
+    receipts = tuple(session.node.get_bytes(RECEIPT_FILE.path(tx_id=each)) for each in wanted)
+    state, _ = fetch_state_receipt(session, HOLDERS.key(record))
+    data = encode(ErasureCertificate(CERTIFICATE_VERSION, record, state, receipts))
+    verify_erasure(data, session.genesis, session.epochs)
+    return data
+
+
+def certified_fields(proven: ErasureProven) -> dict[str, Any]:
+    """Return what a certificate proves, in the same fields in which a node shows an erasure."""
+    header, entry, removals = proven.state.header, proven.entry, proven.removals
+    missing = [holder.member for holder in entry.holders if holder.is_missing]
+    return {
+        "valid": True,
+        "record": IdKind.RECORD.id(proven.record),
+        "status": entry.status(removals),
+        "requested": None if entry.requested_ms is None else rfc3339(entry.requested_ms),
+        "holders": [
+            _holder_answer(holder) | {"removed": _removal(removals.get(holder.member))} for holder in entry.holders
+        ],
+        "missing": [member for member in missing if member not in removals],
+        "never_answered": [member for member in missing if member in removals],
+        "readers": [
+            {
+                "time": rfc3339(reading.header.time_ms),
+                "reader": encode_did(event.requester),
+                "member": event.member,
+                "purpose": event.purpose,
+                "transaction": reading.transaction.id.hex(),
+            }
+            for event, reading in proven.readings
+        ],
+        "height": header.height,
+        "time": rfc3339(header.time_ms),
+        "signers": list(proven.state.signers),
+        "quorum": proven.state.quorum,
+        "epoch": header.epoch,
+    }
+
+
+def with_reader_names(session: Session, proven: Json) -> Json:
+    """Add the names of the readers in a certificate, as far as the node knows them."""
+    shown, _ = ask(session, ERASURE, OneRecord(proven["record"]))
+    known = {each.transaction: msgspec.to_builtins(each) for each in shown.readers or ()}
+    # The node only adds names; the proven facts do not change.
+    readers = [known.get(each["transaction"], {}) | each for each in part_of(proven, "readers", list[Json])]
+    return proven | {"readers": readers}
+
+
+def _holder_answer(holder: Holder) -> dict[str, Any]:
+    return {
+        "member": holder.member,
+        "answer": "destroyed" if holder.destroyed_ms is not None else "retained" if holder.basis else None,
+        "destroyed": None if holder.destroyed_ms is None else rfc3339(holder.destroyed_ms),
+        "basis": holder.basis,
+        "until": None if holder.until_s is None else rfc3339(holder.until_s * 1000),
+        "transaction": None if holder.transaction is None else holder.transaction.hex(),
+    }
+
+
+def _removal(proven: Proven | None) -> dict[str, Any] | None:
+    if proven is None:
+        return None
+    header = proven.header
+    return {
+        "height": header.height,
+        "time": rfc3339(header.time_ms),
+        "transaction": proven.transaction.id.hex(),
+    }
+
+
+def _holder_words(holder: HolderAnswer, *, is_asked: bool) -> str:
+    if holder.removed:
+        return f"removed at height {holder.removed.height}, never answered"
+    return str(holder.answer or ("no answer yet" if is_asked else "not asked"))
+
+
+def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
+    """Show the status of an erasure, as a node reports it or as a certificate proves it."""
+    lists = {"holders", "readers"}
+    # A certificate names neither the patient nor the request.
+    erasure = as_answer({"patient": "", "transaction": None} | shown, Erasure)
+    holders, readers = erasure.holders, erasure.readers or []
+    answers = [
+        [
+            each.member,
+            _holder_words(each, is_asked=erasure.requested is not None),
+            each.destroyed,
+            each.basis,
+            each.until,
+        ]
+        for each in holders
+    ]
+    read = [
+        [
+            each.time,
+            actor(wallet, each.reader, each.reader_name, each.reader_role),
+            each.hospital or each.member,
+            each.purpose,
+        ]
+        for each in readers
+    ]
+    about = wallet.named({name: value for name, value in shown.items() if name not in lists})
+    status = erasure.status.replace("-", " ")
+    needed = {
+        "valid": shown.get("valid"),
+        "patient": wallet.shown(erasure.patient),
+        "requested": erasure.requested,
+        "missing": erasure.missing,
+        "never answered": erasure.never_answered,
+        "file": shown.get("file"),
+    }
+    body = facts((name, value or None) for name, value in needed.items())
+    tables = (
+        table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
+        table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
+        + whom_to_ask(msgspec.to_builtins(readers)),
+    )
+    said = Answer(shown, facts(about.items())).said(
+        f"The erasure of {short(erasure.record)} is {status}.",
+        body=body,
+        mark=Mark.GOOD if status == "complete" else Mark.WARNING,
+    )
+    return said.followed_by("".join(f"\n\n{each}" for each in tables))
