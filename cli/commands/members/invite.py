@@ -58,8 +58,8 @@ from node.proxy import proxy_of
 def invite(session: Session, name: str, out: Path | None) -> Answer:
     """Give a hospital an invite, with the network's identity and the members' addresses.
 
-    With the INVITATION that its join --wait has printed, the command calls the hospital and fetches its card. You both
-    compare six words by telephone. With a NAME, it writes the invite to a file.
+    With the INVITATION that its join --wait has printed, the command connects to the hospital and fetches its card. You
+    both compare six words by telephone. With a NAME, it writes the invite to a file.
 
     An invite admits nobody: propose the hospital's card, and vote. The node's service key signs the invite, so you need
     the node's passphrase.
@@ -80,7 +80,7 @@ def invite(session: Session, name: str, out: Path | None) -> Answer:
 
 
 def to_compare(found: VerifiedInvite) -> str:
-    """Write what the two hospitals compare by telephone."""
+    """Format the chain id and service key, which the two hospitals compare by telephone."""
     return facts([("chain_id", found.genesis.chain_id.hex()), ("service_key", found.invite.service_key.hex())])
 
 
@@ -128,7 +128,7 @@ def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
 
 
 def invite_fields(found: VerifiedInvite) -> dict[str, object]:
-    """Return what an invite states."""
+    """Return an invite's content as output fields."""
     stated = found.invite
     return {
         "name": stated.name,

@@ -68,7 +68,7 @@ class ReopeningFile:
     """A reopening with the chain of epochs that it builds on; both were verified."""
 
     def __init__(self, epochs: Epochs, link: ReopenedLink, genesis: Genesis) -> None:
-        """Take a verified reopening."""
+        """Wrap a verified reopening."""
         self.epochs = epochs
         self.link = link
         self.genesis = genesis
@@ -110,7 +110,7 @@ class ReopeningFile:
         return self.epochs.render_draft(self.link)
 
     def fields(self) -> dict[str, Any]:
-        """Return the content as fields for a program."""
+        """Return the content as JSON output fields."""
         named = self.reopening
         return {
             "network": self.genesis.body.name,
@@ -234,7 +234,7 @@ def _await_node(home: Home, is_heeded: Callable[[Status], bool]) -> Status | Non
 
 
 def warnings_of(standing: Status, named: Reopening) -> str:
-    """Warn if enough validators still vote, and as ``warning_of``; empty otherwise."""
+    """Return warnings if the network still has a quorum, or this node could not vote; else empty."""
     found = [warning_without_vote(standing, named)]
     if standing.quorum.have >= standing.quorum.need:
         found.append(
@@ -250,7 +250,7 @@ def warning_without_vote(standing: Status, named: Reopening) -> str:
         return ""
     name, epoch = standing.member, named.validators.epoch
     return (
-        f"{name} HAS NO VOTE in epoch {epoch} either: its node only follows until members rekey gives it new keys. "
+        f"{name} HAS NO VOTE in epoch {epoch} either: its node is non-voting until members rekey gives it new keys. "
         f"If the others are too few without it, draft with --without {name}."
     )
 
@@ -268,7 +268,7 @@ def _answer_of(file: ReopeningFile, place: Path, after: str) -> Answer:
 _genesis = click.option("--genesis", "genesis_file", metavar="FILE", type=FILE, help="Genesis file.  [the home's]")
 _IN_FLIGHT = (
     "Pending when the quorum was lost, and not on the ledger; if a lost node told a client that they were committed, "
-    "hand them in again:"
+    "submit them again:"
 )
 _home = click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of your node.")
 
@@ -456,7 +456,7 @@ def _is_waiting(standing: Status) -> bool:
 
 
 def _make_ready(home: Home, file: ReopeningFile, genesis_file: Path | None) -> None:
-    """Note the keys that a reopening appoints, and copy genesis into a new home."""
+    """Record the keys that a reopening appoints, and copy genesis into a new home."""
     keys = load_key_file(home.key_file)
     config_name = load_card(home.card_file).name if home.card_file.exists() else None
     for new in file.reopening.keys:

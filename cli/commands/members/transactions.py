@@ -1,4 +1,4 @@
-"""Makes a call in a member's name: signs and sends it with one officer's key, or writes it to a file for several."""
+"""A member's transactions: signed and sent with one key, or written to a file that several officers sign."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -96,9 +96,9 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class OfficerFile:
-    """The bodies of one call, each with the signatures so far by their key.
+    """A multi-signature transaction in progress: its alternative bodies, each with its signatures by key.
 
-    ``proposal`` is the call that made the proposal, if this is a vote. Its hash is the proposal's id, so an officer
+    For a vote, ``proposal`` is the transaction that made the proposal. Its hash is the proposal's id, so an officer
     without a node sees what the vote is about.
     """
 
@@ -107,7 +107,7 @@ class OfficerFile:
 
     @property
     def call(self) -> Transaction:
-        """The call. Its bodies differ only in their signers and nonces."""
+        """The transaction. Its bodies differ only in their signers and nonces."""
         return _unsigned(next(iter(self.bodies)))
 
     @property
@@ -122,7 +122,7 @@ class OfficerFile:
 
     @property
     def missing(self) -> int:
-        """The least number of signatures that completes the call."""
+        """The least number of signatures that completes the transaction."""
         return min(len(self._lacking(body)) for body in self.bodies)
 
     def _lacking(self, body: bytes) -> list[bytes]:
@@ -141,20 +141,20 @@ class OfficerFile:
         return replace(self, bodies=self.bodies | added)
 
     def require_valid(self) -> None:
-        """Refuse a call that no node accepts any more.
+        """Refuse a transaction that no node accepts any more.
 
         Raises:
             CareTraceError: it has expired.
         """
         until_s = self.call.body.not_after_s
         if time.time() > until_s:
-            detail = f"this call expired at {rfc3339(until_s * 1000)}"
+            detail = f"this transaction expired at {rfc3339(until_s * 1000)}"
             raise CareTraceError(
                 "tx.expired", detail, hint="write a new file with --out, and let the officers sign that"
             )
 
     def fields(self) -> dict[str, Any]:
-        """Return what the call does, in words, and who has signed it."""
+        """Return what the transaction does, in words, and who has signed it."""
         body = self.call.body
         return {
             "chain_id": body.chain_id.hex(),
@@ -168,7 +168,7 @@ class OfficerFile:
         }
 
     def text(self) -> str:
-        """Write the same for people."""
+        """Format ``fields`` for a terminal."""
         shown = self.fields()
         keys = [(name.replace("_", " "), key) for name in ("signed", "may_sign") for key in shown[name]]
         rest = [("chain_id", shown["chain_id"]), ("valid until", shown["until"]), *keys, ("missing", self.missing)]
@@ -209,12 +209,12 @@ def load_officer_file(paths: Sequence[Path]) -> OfficerFile:
     """Read and check copies of one file, and combine their signatures.
 
     Raises:
-        CareTraceError: a file is invalid, or contains another call than the first.
+        CareTraceError: a file is invalid, or contains another transaction than the first.
     """
     first, *copies = map(_load, paths)
     for path, copy in zip(paths[1:], copies, strict=True):
         if copy.bodies.keys() != first.bodies.keys():
-            raise _invalid(path, f"it is no copy of {paths[0]}")
+            raise _invalid(path, f"it is not a copy of {paths[0]}")
         first = replace(first, bodies={body: signed | copy.bodies[body] for body, signed in first.bodies.items()})
     return first
 
@@ -235,9 +235,9 @@ def _load(path: Path) -> OfficerFile:
         raise _invalid(path, str(error)) from None
     if found.schema != _SCHEMA or not isinstance(calls[0].arguments, _CALLS):
         raise _invalid(path, f"it contains {calls[0].body.method} as {found.schema}")
-    # Attack: the officer reads a harmless first body, and signs another call in the second.
+    # Attack: the officer reads a harmless first body, and signs another transaction in the second.
     if len({_meaning(call) for call in calls}) > 1:
-        raise _invalid(path, "its bodies contain different calls")
+        raise _invalid(path, "its bodies contain different transactions")
     if any(key not in call.body.signers for call in calls for key in bodies[call.body_bytes]):
         raise _invalid(path, "it has the signature of a key that it does not name")
     if proposal is not None and not _is_about(calls[0].arguments, proposal):
@@ -260,7 +260,7 @@ def _is_about(vote: Value, proposal: Transaction) -> bool:
 
 
 def _invalid(path: Path, why: str) -> CareTraceError:
-    detail = f"{path} is not a call for officers to sign: {why}"
+    detail = f"{path} is not a transaction for officers to sign: {why}"
     return CareTraceError(
         "officers.file_invalid", detail, exit_code=Exit.UNVERIFIED, hint="use the file that --out wrote"
     )
@@ -284,7 +284,7 @@ def _proposal_words(call: ProposalCall) -> str:
 
 
 def joining_words(role: str, *, treats: bool) -> str:
-    """Say what a new member will be."""
+    """Describe a new member's role, and whether it treats patients."""
     return f"{'a' if role == 'validator' else 'an'} {role} that treats {'patients' if treats else 'no patients'}"
 
 
@@ -327,11 +327,11 @@ def _right_words(
     return f"a declared treatment {'permits' if change.permits else 'no longer permits'} reads without a consent"
 
 
-# --- Calls in a member's name -----------------------------------------------------------------------------------------
+# --- Transactions in a member's name ----------------------------------------------------------------------------------
 
 
 key_option = click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your organisation's or officer's key.")
-out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the call to a file that the officers sign.")
+out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the transaction for the officers to sign.")
 
 
 def pending_officers(member: Member) -> NextOfficers | None:
@@ -374,21 +374,21 @@ class Signer:
         raise CareTraceError("organisation_key.unknown", detail, hint="see who signs: caretrace members list")
 
     def require_enough(self, name: str, signatures: int) -> None:
-        """Refuse to go on without ``--out`` if the key alone cannot make the call.
+        """Refuse to go on without ``--out`` if the key alone cannot make the transaction.
 
         Raises:
-            CareTraceError: there is no key, or the call needs more signatures.
+            CareTraceError: there is no key, or the transaction needs more signatures.
         """
         if self.out is None and self.key is None:
             raise usage_error("this requires --key FILE, or --out FILE for a file that the officers sign")
         if self.out is None and signatures > 1:
-            detail = f"this call of {name} requires {signatures} signatures"
-            hint = "add --out FILE; each officer then types: caretrace members sign FILE --key KEY"
+            detail = f"this transaction of {name} requires {signatures} signatures"
+            hint = "add --out FILE; each officer then runs: caretrace members sign FILE --key KEY"
             raise CareTraceError("officers.more_needed", detail, exit_code=Exit.USAGE, hint=hint)
 
 
 def deciding_for_member(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command a session for a transaction, and its ``signer``."""
+    """Decorate a command with ``--key`` and ``--out``, and pass it a writing session and a ``signer``."""
 
     @wraps(function)
     def with_signer(session: Session, key_file: Path | None, out: Path | None, **values: Any) -> Any:
@@ -400,7 +400,7 @@ def deciding_for_member(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def write_for_organisation(session: Session, signer: Signer, member: Member, call: Value, made: AnswerFields) -> Answer:
-    """Sign a member's call with the key, if there is one. Send it and return the answer, or write it to ``--out``.
+    """Sign a member's transaction with the key, if there is one. Then submit it, or write it to ``--out``.
 
     Raises:
         CareTraceError: as for ``write``, or more officers must sign.
@@ -423,7 +423,7 @@ def write_for_organisation(session: Session, signer: Signer, member: Member, cal
 
 
 def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
-    """Return each group of keys that could sign a call."""
+    """Return each group of keys that could sign a transaction."""
     new = tuple(key for key in call.officers.keys if key not in current.keys) if isinstance(call, SetOfficers) else ()
     if current.needed + len(new) > SIGNERS_MAX:
         detail = f"{current.needed} current and {len(new)} new officers must sign, but at most {SIGNERS_MAX} can"
@@ -434,7 +434,7 @@ def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
 
 
 def _proposing_call(session: Session, proposal: bytes) -> Transaction | None:
-    """Return the call that made a proposal; None if this node does not have its block."""
+    """Return the transaction that made a proposal; None if this node does not have its block."""
     height = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(proposal)))[0].height
     # The file then says that it does not describe the proposal.
     with suppress(CareTraceError):
@@ -454,14 +454,14 @@ def file_answer(file: OfficerFile, path: Path) -> Answer:
 
 
 def send_signed(session: Session, body: bytes, signatures: Sequence[bytes], made: AnswerFields) -> Answer:
-    """Send a call with all its signatures, and return the answer."""
+    """Send a transaction with all its signatures, and return the answer."""
     started = time.monotonic()
     send(session, body, signatures)
     return answer(session, transaction_id(body).hex(), started, made)
 
 
 def decided(committed: Receipt) -> dict[str, Any]:
-    """Return the answer's fields for a proposal or a vote."""
+    """Return the output fields for a committed proposal or vote."""
     is_vote = isinstance(committed.proven.transaction.arguments, VoteOn)
     act = committed.event(ProposalVoted) if is_vote else committed.event(ProposalMade)
     endings = [event.ending for event in committed.events_of(ProposalEnded) if event.proposal == act.proposal]

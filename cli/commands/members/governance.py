@@ -1,0 +1,599 @@
+"""``caretrace members propose``, ``proposals`` and ``vote``: votes on admissions, roles and upgrades."""
+
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from msgspec import UNSET
+
+from caretrace.answers.members import Proposal, ProposedChange
+from caretrace.answers.status import Status
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json
+from caretrace.client.lookup import ask, entries_of, find_id, member_named, status_of
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.keys.did import encode_did
+from caretrace.operations.members import PROPOSAL, PROPOSALS, OneProposal
+from caretrace.operations.operation import NoQuestion
+from caretrace.protocol.block import majority, quorum
+from caretrace.protocol.codec import Role, Value
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.members import (
+    Admit,
+    Appoint,
+    AssignPrefix,
+    Change,
+    Join,
+    ProposalCall,
+    Reappoint,
+    Remove,
+    SetRegulator,
+    SetRole,
+    SetTreating,
+    SetTreatmentGround,
+    Succeed,
+    VoteOn,
+    proposal_call,
+    proposed_upgrade,
+)
+from caretrace.protocol.refusals import refusal_of
+from cli.command import Answer, Noun, Verb
+from cli.commands.members.members import describe_pending_changes
+from cli.commands.members.options import despite_silent_option, officer_key_options, parse_officers
+from cli.commands.members.transactions import (
+    Signer,
+    decided,
+    deciding_for_member,
+    joining_words,
+    write_for_organisation,
+)
+from cli.commands.members.upgrades import fetch_upgrade_planner
+from cli.founding.spoken_words import card_words
+from cli.home import load_card
+from cli.layout import briefly, is_brief, short, table
+from cli.lookup import find_evidence
+from cli.options import FILE, allow_fewer, any_case, reading
+from cli.questions import say
+from cli.summary import counted
+from cli.times import MOMENT
+from cli.writing import reworded
+
+_PROPOSAL_COLUMNS = ("PROPOSAL", "CHANGE", "BY", "STATUS", "FOR", "AGAINST", "NEEDED", "UNTIL", "EVIDENCE")
+
+
+@click.command("proposals", cls=Verb, example="caretrace members proposals --open --node north")
+@click.option("--open", "only_open", is_flag=True, help="Only proposals that are still open.")
+@click.option(
+    "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
+)
+@reading
+def proposals(session: Session, only_open: bool, limit: int) -> Answer:
+    """List proposals and their votes, the newest first."""
+    listed = entries_of(session, PROPOSALS, NoQuestion(), Proposal)
+    found = list(islice(((each, fields) for each, fields in listed if not only_open or _is_open(each)), limit))
+    cards = filter(None, (_card_in(each) for each, _ in found))
+    note = "\n".join(filter(None, (*map(_card_note, cards), _add_left_behind(session, found))))
+    text = table(
+        _PROPOSAL_COLUMNS,
+        [_proposal_row(session, each) for each, _ in found],
+        "nothing is proposed",
+        minor=("BY",),
+    )
+    return Answer({"proposals": [fields for _, fields in found]}, text, note).listing(
+        found, f"Found {counted(len(found), 'proposal')}. Open: {sum(_is_open(each) for each, _ in found) or 'none'}."
+    )
+
+
+def _change_words(session: Session, change: ProposedChange) -> str:
+    if change.kind == "upgrade":
+        what = "upgrade to" if change.holds else "cancel the upgrade to"
+        words: list[object] = [what, "version", change.version, "at", change.at]
+    elif change.kind == "treatment_ground":
+        words = ["a treatment permits", "reads" if change.permits else "no reads"]
+    elif change.kind == "succeed":
+        words = [change.successor, "takes over from", change.name]
+    elif change.kind == "officers":
+        keys = ",".join(key[:8] for key in change.keys or ())
+        why = "stolen" if change.at_once else "lost"
+        if is_brief():
+            officers = f"{change.needed} of the officers {keys.replace(',', ', ')}"
+            return f"replace the {why} keys of {change.name} with {officers}"
+        words = ["officers of", change.name, f"({why}):", change.needed, "of", keys]
+    elif change.kind == "join":
+        words = ["admit", change.name, "as", joining_words(change.role or "", treats=bool(change.treats))]
+    elif change.kind == "treating":
+        words = [change.name, "treats patients" if change.treats else "treats no patients"]
+    elif is_brief():
+        return _plain_words(session, change)
+    else:
+        words = [change.kind, change.name, change.role, change.office, change.prefix]
+    return " ".join(str(word) for word in words if word)
+
+
+def _plain_words(session: Session, change: ProposedChange) -> str:
+    """Say whether a change gives a right or ends it. Pipes get only its kind and its subjects."""
+    match change.kind:
+        case "prefix":
+            return f"{change.name} {'gets' if change.holds else 'loses'} the company prefix {change.prefix}"
+        case "regulator":
+            return f"{change.name} {'oversees' if change.regulates else 'no longer oversees'} products"
+        case "role":
+            return f"{change.name} gets the role {change.role}"
+        case "appoint":
+            office = f"gets the office {change.office}" if change.office else "loses their office"
+            return f"{session.wallet.shown(change.practitioner or '')} of {change.name} {office}"
+    return f"{change.kind} {change.name}"
+
+
+def with_vote_tally(session: Session, done: Answer, call: Value) -> Answer:
+    """Add a terminal summary: what the member has proposed or voted on, and the current tally."""
+    act = f"votes {'for' if call.approve else 'against'}" if isinstance(call, VoteOn) else "proposes"
+
+    def sentence() -> str:
+        found, _ = ask(session, PROPOSAL, OneProposal(done.fields["proposal"]))
+        tally = (
+            f"has {found.approvals} of the {found.quorum} votes that it needs"
+            if _is_open(found)
+            else f"is {found.status}"
+        )
+        return briefly(f"{done.fields['member']} {act}: {_change_words(session, found.change)}. The proposal {tally}.")
+
+    return reworded(done, sentence)
+
+
+def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
+    change = proposal.change
+    # Votes after the time of an upgrade have no effect.
+    until = min(proposal.until, str(change.at)) if change.kind == "upgrade" else proposal.until
+    counts: list[int | None] = [proposal.approvals, proposal.rejections, proposal.quorum]
+    if not _is_open(proposal):
+        # The node counts as if it decided now, and the validators may have changed since the decision.
+        approved = [vote.approve for vote in proposal.votes]
+        counts = [approved.count(True), approved.count(False), None]
+    return [
+        short(proposal.proposal),
+        _change_words(session, change),
+        proposal.member,
+        proposal.status,
+        *counts,
+        until,
+        short(proposal.evidence),
+    ]
+
+
+def _proposing(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the signer, and evidence for a proposal about a member, to the options."""
+    option = click.option(
+        "--evidence", metavar="EVIDENCE", type=any_case, help="Evidence against the member that supports the proposal."
+    )
+    return option(deciding_for_member(function))
+
+
+@click.group("propose", cls=Noun)
+def propose() -> None:
+    """Propose a change; this also counts as your approval."""
+
+
+@propose.command("admit", example="caretrace members propose admit harbour/card.json --key north-organisation.key")
+@click.argument("card_file", metavar="CARD", type=FILE)
+@click.option("--role", type=click.Choice(["observer", "validator"]), help="Role to offer to the new member.")
+@click.option("--treats", metavar="yes|no", type=bool, help="Whether it treats patients.  [yes for a validator]")
+@deciding_for_member
+def admit(session: Session, card_file: Path, role: Role | None, treats: bool | None, signer: Signer) -> Answer:
+    """Propose to admit a hospital with its card, from `members invite` or from its `init`.
+
+    It joins as an observer. From protocol version 5 on, --role and --treats decide more with the same vote. Before
+    that, each needs a proposal of its own.
+
+    Each of its emergencies needs a second hospital until it becomes a validator, or you vote that it treats patients.
+    """
+    card = load_card(card_file).member()
+    keys = (card.organisation_key, card.node_key, card.service_key, card.encryption_key)
+    change = Admit(card.name, *keys, card.addresses)
+    if role or treats is not None:
+        treats = role == "validator" if treats is None else treats
+        change = Join(card.name, *keys, card.addresses, role=role or "observer", treats=treats)
+    if sys.stderr.isatty():
+        say(_card_note(change))
+    return _propose(session, signer, change)
+
+
+def _card_note(card: Admit) -> str:
+    return f"Before you sign, have {card.name} read you the words of its card:\n  {card_words(card)}"
+
+
+def _card_in(proposal: Proposal) -> Admit | None:
+    """Return the card of the hospital that an open proposal would admit."""
+    change = proposal.change
+    if not (_is_open(proposal) and change.node_key):
+        return None
+    keys = (change.organisation_key, change.node_key, change.service_key, change.encryption_key)
+    organisation, node, service, encryption = (bytes.fromhex(key or "") for key in keys)
+    return Admit(change.name or "", organisation, node, service, encryption, ())
+
+
+@propose.command(
+    "role",
+    example="caretrace members propose role harbour validator --key north-organisation.key\n"
+    "caretrace members propose role harbour observer --evidence e-5f3a --key north-organisation.key",
+)
+@click.argument("name", metavar="NAME", type=any_case)
+@click.argument("role", metavar="ROLE", type=click.Choice(["observer", "validator"]))
+@allow_fewer
+@despite_silent_option
+@_proposing
+def change_role(
+    session: Session,
+    name: str,
+    role: Any,
+    signer: Signer,
+    evidence: str | None,
+    allow_fewer: bool,
+    despite_silent: bool,
+) -> Answer:
+    """Propose that a member votes on blocks (validator), or only follows (observer).
+
+    To suspend a validator, propose the observer role. The command refuses a change after which too few validators
+    would be reachable.
+
+    The vote only offers the validator role. The member's node accepts it within 14 days, once it has caught up. A new
+    validator counts as treating patients, unless the members have voted that it treats none.
+    """
+    return _propose(session, signer, SetRole(name, role, allow_fewer), evidence, despite_silent=despite_silent)
+
+
+@propose.command("remove", example="caretrace members propose remove harbour --key north-organisation.key")
+@click.argument("name", metavar="NAME", type=any_case)
+@allow_fewer
+@despite_silent_option
+@_proposing
+def remove(
+    session: Session, name: str, signer: Signer, evidence: str | None, allow_fewer: bool, despite_silent: bool
+) -> Answer:
+    """Propose to remove a member permanently.
+
+    Its keys become invalid, its practitioners cannot read, and its records cannot be served. Its patients can still
+    grant and revoke consents. No other member can have its name later. To keep its records readable, let another
+    member take over: `members propose succeed`.
+    """
+    return _propose(session, signer, Remove(name, allow_fewer), evidence, despite_silent=despite_silent)
+
+
+@propose.command("succeed", example="caretrace members propose succeed north east --key east-organisation.key")
+@click.argument("name", metavar="NAME", type=any_case)
+@click.argument("successor", metavar="SUCCESSOR", type=any_case)
+@allow_fewer
+@despite_silent_option
+@deciding_for_member
+def succeed(
+    session: Session, name: str, successor: str, signer: Signer, allow_fewer: bool, despite_silent: bool
+) -> Answer:
+    """Propose that SUCCESSOR takes over the patients, staff, records and goods of NAME, which leaves permanently.
+
+    Only the successor may propose this. NAME may have been removed before. The change lets nobody new read anything.
+
+    The vote moves no contents: first adopt the last backup of NAME with `caretrace vault adopt`.
+    """
+    return _propose(session, signer, Succeed(name, successor, allow_fewer), despite_silent=despite_silent)
+
+
+@propose.command(
+    "officers",
+    example="caretrace members propose officers north ANN-KEY BOB-KEY --needed 2 --lost --key south-organisation.key",
+)
+@click.argument("name", metavar="MEMBER", type=any_case)
+@officer_key_options
+@click.option("--lost", is_flag=True, help="Its keys are lost. The new ones sign after seven days, unless it objects.")
+@click.option("--stolen", is_flag=True, help="Its keys are stolen. The new ones sign at once.")
+@deciding_for_member
+def reappoint(
+    session: Session, name: str, keys: tuple[str, ...], needed: int | None, lost: bool, stolen: bool, signer: Signer
+) -> Answer:
+    """Propose new officers for a member that cannot sign any more.
+
+    Each KEY is a public key from `caretrace key officer`. Every voter should first compare the keys by telephone with
+    somebody they know at MEMBER.
+    """
+    if lost is stolen:
+        raise usage_error("choose --lost or --stolen")
+    return _propose(session, signer, Reappoint(name, parse_officers(keys, needed), stolen))
+
+
+@propose.command(
+    "appoint", example="caretrace members propose appoint east board --office ethics --key north-organisation.key"
+)
+@click.argument("member", metavar="MEMBER", type=any_case)
+@click.argument("who", metavar="PRACTITIONER")
+@click.option("--office", type=click.Choice(["ethics"]), help="The office: ethics board.")
+@click.option("--end", "ends", is_flag=True, help="End the practitioner's appointment.")
+@_proposing
+def propose_appointment(
+    session: Session, member: str, who: str, office: Any, ends: bool, signer: Signer, evidence: str | None
+) -> Answer:
+    """Propose to appoint a practitioner enrolled by MEMBER to an office, or to end the appointment.
+
+    An ethics board approves and stops studies for the whole network.
+    """
+    if ends is (office is not None):
+        raise usage_error("choose --office or --end", "--office ethics, or --end")
+    return _propose(session, signer, Appoint(member, session.wallet.did(who, member), office), evidence)
+
+
+@propose.command("prefix", example="caretrace members propose prefix maker 0614141 --key north-organisation.key")
+@click.argument("name", metavar="MEMBER", type=any_case)
+@click.argument("prefix", metavar="DIGITS")
+@click.option("--end", "ends", is_flag=True, help="End the member's right to this prefix.")
+@_proposing
+def assign_prefix(session: Session, name: str, prefix: str, ends: bool, signer: Signer, evidence: str | None) -> Answer:
+    """Propose that MEMBER manufactures the products with a GS1 company prefix.
+
+    Only then may it commission them. A prefix that overlaps with another member's is refused.
+    """
+    from caretrace.protocol.gs1 import company_prefix
+
+    return _propose(session, signer, AssignPrefix(name, company_prefix(prefix), not ends), evidence)
+
+
+@propose.command("regulator", example="caretrace members propose regulator ministry --key north-organisation.key")
+@click.argument("name", metavar="MEMBER", type=any_case)
+@click.option("--end", "ends", is_flag=True, help="End the member's oversight.")
+@_proposing
+def set_regulator(session: Session, name: str, ends: bool, signer: Signer, evidence: str | None) -> Answer:
+    """Propose that MEMBER oversees products: it may recall any lot, and sees who has it."""
+    return _propose(session, signer, SetRegulator(name, not ends), evidence)
+
+
+@propose.command(
+    "treating",
+    example="caretrace members propose treating harbour --key north-organisation.key\n"
+    "caretrace members propose treating maker --end --key north-organisation.key",
+)
+@click.argument("name", metavar="MEMBER", type=any_case)
+@click.option("--end", "ends", is_flag=True, help="Propose that it treats no patients, like a manufacturer.")
+@_proposing
+def set_treating(session: Session, name: str, ends: bool, signer: Signer, evidence: str | None) -> Answer:
+    """Propose that MEMBER treats patients: its clinicians may open emergencies, and agree to those of others.
+
+    With --end, nobody there can do either. Emergencies that are open go on.
+    """
+    return _propose(session, signer, SetTreating(name, not ends), evidence)
+
+
+@propose.command("treatment-ground", example="caretrace members propose treatment-ground --key north-organisation.key")
+@click.option("--end", "ends", is_flag=True, help="Propose to switch the rule off. That ends all treatments.")
+@deciding_for_member
+def set_treatment_ground(session: Session, ends: bool, signer: Signer) -> Answer:
+    """Propose that clinicians may read without a consent while their hospital has declared a treatment.
+
+    The patients' exclusions always win. Tell patients before you vote for it.
+    """
+    return _propose(session, signer, SetTreatmentGround(not ends))
+
+
+@propose.command(
+    "upgrade",
+    example="caretrace members propose upgrade 5 --at 2027-03-01T02:00:00Z --key north-organisation.key\n"
+    "caretrace members propose upgrade 5 --cancel --key north-organisation.key",
+)
+@click.argument("version", metavar="VERSION", type=click.IntRange(1, 99))
+@click.option(
+    "--at",
+    "at_s",
+    metavar="TIME",
+    type=MOMENT,
+    help="When the version starts, rounded up to a full minute.  [default: in 14 days]",
+)
+@click.option("--cancel", "cancels", is_flag=True, help="Propose to cancel the upgrade that was accepted.")
+@deciding_for_member
+def upgrade(session: Session, version: int, at_s: int | None, cancels: bool, signer: Signer) -> Answer:
+    """Propose that the network moves to the next protocol version.
+
+    Every member needs a release that supports it before that time. The command names those that do not have one.
+    """
+    known = fetch_upgrade_planner(session)
+    if cancels:
+        if at_s is not None:
+            raise usage_error("--cancel takes no --at", "leave --at out: the accepted upgrade has a time")
+        return _propose(session, signer, known.cancellation(version))
+    at_s = MOMENT.convert("14d", None, None) if at_s is None else at_s
+    change = known.upgrade(version, at_s)
+    proposed = proposed_upgrade(change)
+    assert proposed is not None, "the change is an upgrade"
+    at = rfc3339(proposed.at_ms)
+    others = _open_upgrades(session, version)
+    if at in others:
+        # The ledger accepts it, because another member proposes it. Then the votes would be split.
+        error = CareTraceError("proposal.already_open", refusal_of("proposal.already_open").words)
+        raise _pointing_to(error, others[at])
+    answer = _propose(session, signer, change)
+    fields = answer.fields | {"left_behind": known.left_behind(version)}
+    begins = f"Version {version} begins at {at}, if enough members vote for it before that time."
+    rivals = [f"It is also proposed for {time}: caretrace members vote {other}" for time, other in others.items()]
+    return replace(answer, fields=fields, note="\n".join(filter(None, (begins, *rivals, known.warning(version)))))
+
+
+def _open_upgrades(session: Session, version: int) -> dict[str, str]:
+    """Return the open proposals of an upgrade to a version, by the time at which it would begin."""
+    return {
+        str(each.change.at): each.proposal for each in _open_proposals(session) if _upgrade_to(each.change) == version
+    }
+
+
+def _upgrade_to(change: ProposedChange) -> int | None:
+    """Return the version to which a change moves the network; None for other changes, and for a cancellation."""
+    return change.version if change.kind == "upgrade" and change.holds and change.version is not UNSET else None
+
+
+def _open_proposals(session: Session) -> Iterator[Proposal]:
+    return (each for each, _ in entries_of(session, PROPOSALS, NoQuestion(), Proposal) if _is_open(each))
+
+
+def _is_open(proposal: Proposal) -> bool:
+    return proposal.status == "open"
+
+
+def _pointing_to(error: CareTraceError, proposal: str) -> CareTraceError:
+    """Add the open proposal for the same change to a refusal."""
+    error.facts = {"proposal": proposal}
+    error.hint = f"each member can vote for it once: caretrace members vote {proposal}"
+    return error
+
+
+def _propose(
+    session: Session, signer: Signer, change: Change, evidence: str | None = None, *, despite_silent: bool = False
+) -> Answer:
+    against = (
+        None if evidence is None or isinstance(change, SetTreatmentGround) else _against(session, change.name, evidence)
+    )
+    arguments = proposal_call(change, against)
+    if not despite_silent:
+        require_quorum_after_vote(session, arguments)
+    try:
+        return _decide(session, signer, arguments)
+    except CareTraceError as error:
+        if error.code == "proposal.already_open":
+            same = (each for each in _open_proposals(session) if _proposes(each, change))
+            if found := next(same, None):
+                _pointing_to(error, found.proposal)
+        raise
+
+
+def _decide(session: Session, signer: Signer, call: Value) -> Answer:
+    return with_vote_tally(
+        session, write_for_organisation(session, signer, signer.member(session), call, decided), call
+    )
+
+
+def _proposes(proposal: Proposal, change: Change) -> bool:
+    """Return whether a proposal, as a node shows it, is for this change; fields that are not shown are ignored."""
+    shown = msgspec.to_builtins(proposal.change)
+    if isinstance(change, Reappoint) and proposal.change.keys != [key.hex() for key in change.officers.keys]:
+        return False
+    kind = "prefix" if proposal.change.kind == "upgrade" else proposal.change.kind
+    return kind == change.kind and all(
+        shown[name] in (value, encode_did(value), value.hex()) if isinstance(value, bytes) else shown[name] == value
+        for name, value in msgspec.structs.asdict(change).items()
+        if name in shown and name != "addresses"
+    )
+
+
+def _against(session: Session, name: str, which: str) -> bytes:
+    # The ledger accepts any 32 bytes as evidence, and the other members rely on it when they vote.
+    found, _ = find_evidence(session, which)
+    member = found.member
+    if member != name:
+        raise usage_error(f"{which} is evidence against {member}, not against {name}", "caretrace evidence list")
+    return IdKind.EVIDENCE.parse(found.evidence)
+
+
+@click.command(
+    "vote",
+    cls=Verb,
+    example="caretrace members vote p-5qk3 --key south-organisation.key\n"
+    "caretrace members vote p-5qk3 --reject --key south-organisation.key",
+)
+@click.argument("proposal", metavar="PROPOSAL")
+@click.option("--reject", is_flag=True, help="Vote against it.")
+@despite_silent_option
+@deciding_for_member
+def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_silent: bool) -> Answer:
+    """Vote on a proposal. You cannot change your vote.
+
+    The change takes effect with the vote that completes the quorum. The command refuses to approve a change after which
+    too few validators would be reachable.
+    """
+    raw = IdKind.PROPOSAL.parse(find_id(session, IdKind.PROPOSAL, proposal))
+    arguments = VoteOn(raw, not reject)
+    if sys.stderr.isatty() and (card := _card_in(ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])):
+        say(_card_note(card))
+    if not despite_silent:
+        require_quorum_after_vote(session, arguments)
+    answer = _decide(session, signer, arguments)
+    if "decision" not in answer.fields:
+        return answer
+    found = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0]
+    change = found.change
+    if found.status == "too late":
+        return replace(answer, note="The time of this upgrade has passed, so it has no effect. Propose another time.")
+    if (version := _upgrade_to(change)) and not reject:
+        return replace(answer, note=fetch_upgrade_planner(session).warning(version))
+    if answer.fields["decision"] == "accepted" and (name := change.name):
+        return replace(answer, note="\n".join(describe_pending_changes(member_named(session, name))))
+    return answer
+
+
+# --- Quorum check -----------------------------------------------------------------------------------------------------
+# A quorum must stay reachable after the validator set changes. Otherwise nobody could vote to undo the change.
+
+
+def check_turnout(status: Status, kind: str, name: str, role: str | None) -> None:
+    """Refuse a change after which too few validators would be reachable.
+
+    Raises:
+        CareTraceError: names the unreachable validators.
+    """
+    before = set(status.validators)
+    answering = {status.name, *(peer.name for peer in status.peers if peer.connected)}
+    if status.voters:  # Older nodes do not name them.
+        answering -= before - set(status.voters)
+    needed_of = majority if status.engine == "raft" else quorum
+    # A validator that is just restarting looks silent. If the vote needs it, it will be back, and then be missed.
+    is_missed = name in answering or (bool(before) and len(before & answering) + 1 == needed_of(len(before)))
+    if role == "validator" and status.protocol_version < 3:
+        after = before | {name}
+    elif (role == "observer" or kind in ("remove", "succeed")) and is_missed:
+        after = before - {name}
+    else:
+        # Removing an unreachable validator cannot hurt. Nor can an offered role, which the node itself must accept.
+        return
+    if not before or not after or after == before:
+        return
+    # An older node only counts those that are connected and have no vote, for example after a restoration.
+    unnamed = max(0, len(before & answering) - status.quorum.have)
+    needed, count = needed_of(len(after)), len(after & answering) - unnamed
+    if count < needed:
+        silent = sorted(after - answering)
+        named = ", ".join(silent + ["a connected non-voting validator"] * unnamed)
+        detail = (
+            f"after this vote {needed} of {len(after)} validators must agree, and {count} answer now. "
+            f"Nothing could be committed any more. Silent: {named}"
+        )
+        hint = "start these nodes, or first remove a dead one. If only this node is cut off: --despite-silent"
+        raise CareTraceError("network.would_stop", detail, exit_code=Exit.REFUSED, hint=hint, facts={"silent": silent})
+
+
+def require_quorum_after_vote(session: Session, call: Value) -> None:
+    """Refuse a proposal or an approval that would stop the network. Other transactions pass.
+
+    Raises:
+        CareTraceError: too few validators would be reachable.
+    """
+    if isinstance(call, VoteOn) and call.approve:
+        change = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(call.proposal)))[0].change
+        kind, name, role = change.kind, change.name, change.role or None
+    elif isinstance(call, ProposalCall):
+        kind, name, role = call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None)
+    else:
+        return
+    check_turnout(status_of(session), kind, name or "", role)
+
+
+def _add_left_behind(session: Session, proposals: list[tuple[Proposal, Json]]) -> str:
+    """Add the members that it would leave behind to each open proposal of an upgrade; returns the warnings.
+
+    The warnings include members that an accepted upgrade leaves behind: it is no longer open, but now it matters.
+    """
+    known = fetch_upgrade_planner(session)
+    accepted = known.protocol.upgrade
+    versions = {accepted.version} if accepted else set()
+    for proposal, fields in proposals:
+        if _is_open(proposal) and (version := _upgrade_to(proposal.change)):
+            versions.add(version)
+            fields.update(left_behind=known.left_behind(version), older_programs=known.older_programs)
+    return "\n".join(filter(None, map(known.warning, sorted(versions))))

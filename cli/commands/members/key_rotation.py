@@ -1,0 +1,285 @@
+"""``caretrace members rekey``: rotates a node's keys."""
+
+import os
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from caretrace.answers.members import Member
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.http import Hex, Json
+from caretrace.client.lookup import member_named, status_of
+from caretrace.client.receipts import Receipt
+from caretrace.client.session import Session
+from caretrace.client.wallet import organisation_key
+from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_secrets
+from caretrace.operations.study import STUDIES
+from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
+from caretrace.protocol.members import (
+    KeysReplaced,
+    ReplaceKeys,
+    ValidatorsChanged,
+)
+from caretrace.protocol.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, verify_state_receipt
+from cli.command import Answer, Verb, read_input
+from cli.commands.members.transactions import (
+    Signer,
+    key_option,
+    officers_of,
+    out_option,
+    write_for_organisation,
+)
+from cli.home import appoint, as_owner, home_option, load_genesis, running_pid
+from cli.layout import facts
+from cli.options import FILE, FOLDER, INPUT, signing
+from cli.passphrases import Passphrases
+from cli.session import home_of_node
+from node.config import Home, load_config
+
+# This needs only the member's own officers. After an interruption, either the old keys or the new ones are in use, and
+# the same command finishes the change. The new keys are on disk before the ledger learns of them, and replace the old
+# ones only after it has appointed them.
+
+
+_KINDS = ("node", "service", "encryption")
+_POLL_INTERVAL_S = 0.1
+
+
+class _ProvenKeys(msgspec.Struct):
+    node_key: Hex
+    service_key: Hex
+    encryption_key: Hex
+
+
+class _Member(msgspec.Struct, array_like=True):
+    """The beginning of a member's value in the state (docs/reference/state.md)."""
+
+    name: str
+    organisation_key: bytes
+    node_key: bytes
+    service_key: bytes
+    encryption_key: bytes
+
+
+@click.command(
+    "rekey",
+    cls=Verb,
+    example="caretrace members rekey --home /var/lib/caretrace --key north-organisation.key\n"
+    "caretrace members rekey --only service --home /var/lib/caretrace --key north-organisation.key",
+)
+@click.option("--only", "kinds", multiple=True, type=click.Choice(_KINDS), help="Replace only this key.  [all three]")
+@click.option("--of", "folder_of", metavar="DIR", type=FOLDER, help="Home with the keys.  [that of --node]")
+@key_option
+@out_option
+@click.option("--organisation-passphrase-file", metavar="FILE", type=FILE, help="File with that key's passphrase.")
+@click.option(
+    "--appointed", metavar="FILE", type=INPUT, help="Proof that the ledger has accepted the new keys in the home."
+)
+@click.option("--epochs", metavar="FILE", type=INPUT, help="The chain of epochs, for that proof.")
+@signing
+def rekey(
+    session: Session,
+    kinds: tuple[str, ...],
+    folder_of: Path | None,
+    key_file: Path | None,
+    out: Path | None,
+    organisation_passphrase_file: Path | None,
+    appointed: Path | None,
+    epochs: Path | None,
+) -> Answer:
+    """Rotate a node's keys, without a vote, at most once in 24 hours.
+
+    The organisation's key appoints the new keys, and the old ones become invalid. The old encryption key is kept to
+    decrypt older data. If the command is interrupted, run it again. If the old keys are lost, submit through another
+    member's node: --node.
+
+    If several officers sign for your member, give --out. After `members sign` and `members send`, run this command
+    again without --out: it puts the new keys in place.
+
+    If the node was offline while its keys were replaced, the other nodes may already reject the old keys. Then another
+    member can send you the proof: caretrace receipt state member NAME and caretrace ledger export --epochs. Use both
+    files with --appointed and --epochs.
+    """
+    home = Home(folder_of) if folder_of else home_of_node(session)
+    name = load_config(home, os.environ).name
+    cold = Passphrases(organisation_passphrase_file) if organisation_passphrase_file else None
+    signer = Signer(organisation_key(key_file) if key_file else None, out, cold)
+    proven = _proven(home, name, appointed, epochs) if appointed else None
+    is_interrupted = home.next_key_file.exists()
+    if not is_interrupted and not proven:
+        signer.require_enough(name, 1)
+    is_at_work = proven and not is_interrupted  # The home has lost its record that these keys are appointed.
+    assert isinstance(session.passphrases, Passphrases), "a command can ask for a new passphrase"
+    fresh = (
+        load_key_file(home.key_file) if is_at_work else _fresh_keys(home, name, kinds or _KINDS, session.passphrases)
+    )
+    changed = None
+    try:
+        changed = _await_ready(session, name, fresh, signer, proven)
+        told = _have_appointed(session, name, fresh, signer, changed) if changed else Answer({})
+    except BaseException as error:
+        is_unsent = changed is None or getattr(error, "code", "").startswith(("passphrase.", "officers."))
+        if is_unsent and not is_interrupted:
+            # If these keys stayed, the next command would appoint them, whatever --only says then.
+            home.next_key_file.unlink(missing_ok=True)
+        raise
+    if changed and out:
+        return told
+    appoint(home, fresh)
+    keys = {f"{kind}_key": key.hex() for kind, key in fresh.public.items()}
+    runs = running_pid(home) is not None
+    fields = {"name": name, "home": str(home.path), **told.fields, **keys, "restart": runs}
+    place = home_option(home.path)
+    after = f"Restart the node: caretrace stop {place}; caretrace start {place}" if runs else f"caretrace start {place}"
+    return Answer(fields, facts(fields.items())).said(f"The node of {name} has new keys.").followed_by(f"\n\n{after}")
+
+
+def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: Passphrases) -> KeyFile:
+    """Return the keys to appoint: those of an interrupted command, or new ones."""
+    if home.next_key_file.exists():
+        return load_key_file(home.next_key_file)
+    made = new_secrets("node")
+    try:
+        old = load_key_file(home.key_file)
+    except KeyFileMissingError:
+        if set(kinds) != set(_KINDS):
+            raise
+        passphrase = passphrases.choose(f"the node {name}")
+        with as_owner(home.path):
+            return create_key_file(home.next_key_file, "node", made, passphrase)
+    (secrets,), passphrase = passphrases.open_together([old], f"the node {name}")
+    wanted = {kind: made[kind] if kind in kinds else secret for kind, secret in secrets.items()}
+    retired = home.retired_key_file(old.public["encryption"])
+    with as_owner(home.path):
+        if "encryption" in kinds and not retired.exists():
+            create_key_file(retired, "retired", {"encryption": secrets["encryption"]}, passphrase)
+        return create_key_file(home.next_key_file, "node", wanted, passphrase)
+
+
+def _proven(home: Home, name: str, receipt: Path, epochs: Path | None) -> _ProvenKeys:
+    """Return a member's keys on the ledger, from the proof that another member sent.
+
+    Raises:
+        CareTraceError: it is not such a proof.
+    """
+    genesis = load_genesis(home)
+    try:
+        known = load_epochs(read_input(epochs, EPOCHS_BYTES_MAX), genesis) if epochs else None
+        proven = verify_state_receipt(read_input(receipt, STATE_RECEIPT_BYTES_MAX), genesis, known)
+    except (ReceiptError, EpochError) as error:
+        hint = None if epochs else "--epochs FILE, as another member's caretrace ledger export --epochs writes it"
+        raise CareTraceError(error.code, f"{receipt}: {error}", exit_code=Exit.UNVERIFIED, hint=hint) from None
+    if proven.value is None or proven.key != f"member/{name}".encode():
+        raise CareTraceError(
+            "receipt.of_other", f"{receipt} does not contain the keys of {name}", exit_code=Exit.UNVERIFIED
+        )
+    member = msgspec.msgpack.decode(proven.value, type=_Member)
+    keys = (member.node_key, member.service_key, member.encryption_key)
+    return _ProvenKeys(*(key.hex() for key in keys))
+
+
+def _await_ready(
+    session: Session, name: str, fresh: KeyFile, signer: Signer, proven: _ProvenKeys | None
+) -> dict[str, bytes]:
+    """Wait until the node can send the replacement; returns the keys that the ledger does not have yet.
+
+    Raises:
+        CareTraceError: the key does not sign for this member, a proof shows other keys, or the node is not ready.
+    """
+    stated = proven or member_named(session, name)
+    if signer.key and not proven and signer.key.did not in officers_of(member_named(session, name)).keys:
+        detail = f"{signer.key.name} does not sign for {name} now"
+        raise CareTraceError("organisation_key.other_member", detail, hint="see who signs: caretrace members list")
+    changed = _differing(stated, fresh)
+    if changed and proven:
+        detail = f"the ledger has other keys for {name} than {fresh.path}: {', '.join(changed)}"
+        raise CareTraceError("keys.not_appointed", detail, hint="to appoint these, leave --appointed out")
+    if changed:
+        _require_restarted(session, fresh)
+        await_quorum_and_sync(session)
+    return changed
+
+
+def _have_appointed(session: Session, name: str, fresh: KeyFile, signer: Signer, changed: dict[str, bytes]) -> Answer:
+    """Have the ledger appoint these keys, or write the transaction for the officers.
+
+    Raises:
+        CareTraceError: the ledger refuses.
+    """
+    arguments = ReplaceKeys(changed.get("node"), changed.get("service"), changed.get("encryption"))
+    try:
+        return write_for_organisation(session, signer, member_named(session, name), arguments, key_rotation_fields)
+    except CareTraceError as error:
+        # An interrupted command may already have done this.
+        if _differing(member_named(session, name), fresh):
+            if error.exit_code is Exit.REFUSED:
+                # Attack: unused new keys stay on this disk, are stolen with it, and are appointed later.
+                fresh.path.unlink()
+            raise
+        return Answer({})
+
+
+def _require_restarted(session: Session, fresh: KeyFile) -> None:
+    """Refuse to replace the keys of a node that was not restarted since the last time. The new keys are removed.
+
+    Raises:
+        CareTraceError: the node still uses keys that were replaced.
+    """
+    try:
+        session.node.get(STUDIES.path(), Json, limit=1)  # Such a node only answers requests about the network.
+    except CareTraceError as error:
+        if error.code == "node.keys_replaced":
+            fresh.path.unlink()
+            raise
+
+
+def await_quorum_and_sync(session: Session) -> None:
+    """Wait until the node reaches a quorum, and has the same height as the others.
+
+    After the block that replaces its key, the other nodes reject its connections. If it was behind, it would never get
+    that block.
+
+    Raises:
+        CareTraceError: this takes too long; nothing was sent.
+    """
+    deadline = time.monotonic() + session.timeout_s
+    while True:
+        standing = status_of(session)
+        have, need = standing.quorum.have, standing.quorum.need
+        # Attack: a member claims a height that does not exist, so that others cannot replace a stolen key.
+        heights = sorted(peer.height for peer in standing.peers if peer.height is not None)
+        middle = heights[(len(heights) - 1) // 2] if heights else 0
+        if standing.height >= middle and have >= need:
+            return
+        if time.monotonic() > deadline and have < need:
+            raise CareTraceError(
+                "node.no_quorum",
+                f"{session.node.name} reaches {have} validators, but {need} are required; nothing was sent",
+                exit_code=Exit.NOT_COMMITTED,
+                hint="if its keys were replaced just now, restart it; or use another member's node: --node; "
+                "or have another member prove that they are appointed already: --appointed",
+            )
+        if time.monotonic() > deadline:
+            raise CareTraceError(
+                "node.behind",
+                f"{session.node.name} is at block {standing.height}, but the others are at {middle}; nothing was sent",
+                exit_code=Exit.NOT_COMMITTED,
+                hint="run the command again when caretrace status shows that it has caught up",
+            )
+        time.sleep(_POLL_INTERVAL_S)
+
+
+def _differing(stated: Member | _ProvenKeys, fresh: KeyFile) -> dict[str, bytes]:
+    keys = {"node": stated.node_key, "service": stated.service_key, "encryption": stated.encryption_key}
+    return {kind: key for kind, key in fresh.public.items() if keys[kind] != key.hex()}
+
+
+def key_rotation_fields(committed: Receipt) -> dict[str, Any]:
+    """Return the output fields for a committed key rotation."""
+    committed.event(KeysReplaced)
+    epochs = [event.epoch for event in committed.events_of(ValidatorsChanged)]
+    return {"epoch": epochs[0]} if epochs else {}

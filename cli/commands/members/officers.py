@@ -1,0 +1,168 @@
+"""``caretrace members officers``, ``sign`` and ``send``: a member's officers and their multi-signature files."""
+
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.lookup import ask
+from caretrace.client.receipts import Receipt
+from caretrace.client.session import Session
+from caretrace.client.wallet import organisation_key
+from caretrace.operations.ledger import TRANSACTION, OneTransaction
+from caretrace.protocol.members import (
+    OfficersSet,
+    ReplaceKeys,
+    SetOfficers,
+)
+from caretrace.protocol.transaction import transaction_id
+from cli.command import Answer, Noun, Verb
+from cli.commands.members.governance import require_quorum_after_vote, with_vote_tally
+from cli.commands.members.key_rotation import await_quorum_and_sync, key_rotation_fields
+from cli.commands.members.options import despite_silent_option, officer_key_options, parse_officers
+from cli.commands.members.transactions import (
+    OfficerFile,
+    Signer,
+    decided,
+    deciding_for_member,
+    file_answer,
+    load_officer_file,
+    officers_of,
+    pending_officers,
+    send_signed,
+    write_for_organisation,
+)
+from cli.layout import for_standard_error
+from cli.options import FILE, passphrase, writing
+from cli.passphrases import Passphrases
+from cli.writing import answer, reworded
+
+_FINISH_REKEY = "Now run caretrace members rekey again on the node's machine. It puts the new keys in place."
+
+
+@click.group(cls=Noun)
+def officers() -> None:
+    """The people who sign for your member, in place of its organisation key."""
+
+
+@officers.command(
+    "set", example="caretrace members officers set ANN-KEY BOB-KEY CEM-KEY --needed 2 --out officers.json"
+)
+@officer_key_options
+@deciding_for_member
+def set_officers(session: Session, keys: tuple[str, ...], needed: int | None, signer: Signer) -> Answer:
+    """Choose one to three officers who sign for your member instead of the current ones, at most once in 24 hours.
+
+    Each KEY is a public key from `caretrace key officer`, or a key file. The current officers sign, and so does each
+    new one. A key that you leave out is never valid again.
+
+    The first KEY alone signs reopenings (`members recover`), so keep a copy of its file in a safe.
+    """
+    call = SetOfficers(parse_officers(keys, needed))
+    return write_for_organisation(session, signer, signer.member(session), call, _officers_fields)
+
+
+@officers.command("object", example="caretrace members officers object --key north-organisation.key")
+@deciding_for_member
+def object_to(session: Session, signer: Signer) -> Answer:
+    """Keep your current officers, after the other members have appointed new ones for lost keys.
+
+    This works for seven days after their vote.
+    """
+    member = signer.member(session)
+    if pending_officers(member) is None:
+        detail = f"no new officers are waiting to sign for {member.name}"
+        raise CareTraceError(
+            "officers.not_found", detail, hint="to reject an open proposal: caretrace members vote --reject"
+        )
+    done = write_for_organisation(session, signer, member, SetOfficers(officers_of(member)), _officers_fields)
+    return reworded(done, lambda: f"The appointment of new officers is stopped. {member.name} keeps its keys.")
+
+
+def _officers_fields(committed: Receipt) -> dict[str, Any]:
+    event = committed.event(OfficersSet)
+    return {"member": event.member, "officers": [key.hex() for key in event.officers], "needed": event.needed}
+
+
+@click.command("sign", cls=Verb, example="caretrace members sign vote.json --key ann.key")
+@click.argument("path", metavar="FILE", type=FILE)
+@click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your key. Without it, nothing is signed.")
+@click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
+@passphrase
+def sign(path: Path, key_file: Path | None, yes: bool, passphrases: Passphrases) -> Answer:
+    """Show the transaction in a file written by --out, and add your signature. This works offline."""
+    file = load_officer_file([path])
+    if key_file is None:
+        return file_answer(file, path)
+    key = organisation_key(key_file)
+    if key.did in file.may_sign:
+        file.require_valid()
+        if not yes:
+            _confirm_signing(file)
+        file = file.signed_with(passphrases.open(key.file, key.name)["organisation"])
+        file.write(path, is_new=False)
+    elif key.did not in file.signed:
+        detail = f"{key.name} is not one of the keys that sign {path}"
+        raise CareTraceError("officers.not_named", detail, hint=f"see them: caretrace members sign {path}")
+    return file_answer(file, path)
+
+
+def _confirm_signing(file: OfficerFile) -> None:
+    click.echo(f"{for_standard_error(file.text())}\n", err=True)
+    if not sys.stdin.isatty():
+        raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
+    if not click.confirm("Sign this?", err=True):
+        raise CareTraceError("officers.not_confirmed", "nothing was signed")
+
+
+@click.command("send", cls=Verb, example="caretrace members send vote.json\ncaretrace members send ann.json bob.json")
+@click.argument("paths", metavar="FILE...", nargs=-1, required=True, type=FILE)
+@despite_silent_option
+@writing
+def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> Answer:
+    """Submit a transaction that enough officers have signed, in one file or in copies, to any member's node."""
+    file = load_officer_file(paths)
+    call, complete = file.call.arguments, file.complete()
+    if file.call.body.chain_id != session.genesis.chain_id:
+        raise CareTraceError("network.other", f"{paths[0]} is for another network", exit_code=Exit.UNVERIFIED)
+    made = (
+        _officers_fields
+        if isinstance(call, SetOfficers)
+        else key_rotation_fields
+        if isinstance(call, ReplaceKeys)
+        else decided
+    )
+    if known := _sent_before(session, list(complete)):
+        done = answer(session, known, time.monotonic(), made)
+    else:
+        file.require_valid()
+        if not complete:
+            detail = f"{file.missing} more of these keys must sign: {', '.join(key.hex() for key in file.may_sign)}"
+            hint = f"caretrace members sign {paths[0]} --key KEY"
+            raise CareTraceError("officers.too_few", detail, exit_code=Exit.REFUSED, hint=hint)
+        if not despite_silent:
+            require_quorum_after_vote(session, call)
+        if isinstance(call, ReplaceKeys):
+            await_quorum_and_sync(session)
+        done = send_signed(session, *next(iter(complete.items())), made)
+    if made is decided:
+        return with_vote_tally(session, done, call)
+    return replace(done, note=_FINISH_REKEY) if isinstance(call, ReplaceKeys) else done
+
+
+def _sent_before(session: Session, bodies: Sequence[bytes]) -> str | None:
+    """Return the transaction id of a body that the node already has. Another body would repeat the action."""
+    for transaction in (transaction_id(body).hex() for body in bodies):
+        try:
+            ask(session, TRANSACTION, OneTransaction(transaction))
+        except CareTraceError as error:
+            if error.exit_code not in (Exit.NOT_FOUND, Exit.NOT_COMMITTED):
+                raise
+        else:
+            return transaction
+    return None
