@@ -1,4 +1,4 @@
-"""``caretrace product import`` and ``product names``: the hospital's own table of what its products are called."""
+"""``caretrace product import`` and ``product names``: the hospital's catalog of product names."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -90,7 +90,7 @@ class Refusal(NamedTuple):
 
 
 class ProductTables:
-    """The products of some tables. A later table corrects an earlier one."""
+    """Reads products from spreadsheets. A later table corrects an earlier one."""
 
     def __init__(self, named: Mapping[str, str]) -> None:
         """Use these titles for some columns, and the usual ones for the others."""

@@ -38,7 +38,7 @@ def _plain_number(text: str) -> str:
 
 
 def label(text: str) -> str:
-    """Return an SSCC as it is printed on a container, or as a scanner sends it, as its 18 digits."""
+    """Return the 18 digits of an SSCC, given as printed on a container or as sent by a scanner."""
     digits = _plain_number(text)
     try:
         return read_epc(digits)["00"] if digits.startswith("urn:") else read_carrier(digits)["00"]
@@ -140,7 +140,7 @@ def _checked_pack(
 ) -> One:
     if gtin is None or (serial is None and (needs_serial or lot is None)):
         number = "--serial SERIAL" if needs_serial else "--serial SERIAL (or --lot LOT)"
-        raise usage_error("name the pack", f"--gtin GTIN {number}, or --udi BARCODE with both in it")
+        raise usage_error("no pack was specified", f"--gtin GTIN {number}, or --udi BARCODE with both in it")
     return One(gtin, serial, lot, expiry)
 
 
@@ -200,7 +200,7 @@ def packs(function: Function) -> Function:
 
 
 def named_packs(gtin: str | None, lot: str | None, numbers: list[str], quantity: int | None) -> dict[str, Any]:
-    """Return packs of one product as the node takes them."""
+    """Return packs of one product as fields of a request to the node."""
     if not numbers and quantity is None:
         raise usage_error(
             "name the packs by their serial numbers or a quantity", "--serials FILE, --serial SERIAL, or --quantity N"

@@ -1,0 +1,516 @@
+"""The read-only commands of ``caretrace product``: verification, traces, stock, and DSCSA statements."""
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+import msgspec
+
+from caretrace.answers import product as answers
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json, as_answer, from_hex
+from caretrace.client.lookup import ask, find_id, said_long_ago
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.operations import product as operations
+from caretrace.operations.operation import NoQuestion
+from caretrace.protocol import gs1
+from caretrace.protocol.gs1 import is_expiry
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.product_state import ProvenPack, verify_lot_proof, verify_product_proof
+from caretrace.protocol.receipt import ReceiptError
+from cli.command import Answer, Verb
+from cli.commands.product.packs import (
+    GuessedPack,
+    One,
+    gtin,
+    one_device,
+    one_pack,
+)
+from cli.layout import code_words, facts, field_words, is_brief, short, table
+from cli.options import FILE, reading
+from cli.summary import Mark, Summary, counted, when
+
+_SERIALS_MAX = 3
+_STEPS = ("time", "action", "from", "to", "member", "sscc", "documents", "height")
+
+
+@click.command(
+    "verify",
+    cls=Verb,
+    example="caretrace product verify --gtin 00614141123452 --serial 0042 --lot A-17 --node pharmacy",
+)
+@one_device
+@click.option(
+    "--out",
+    metavar="FILE",
+    type=FILE,
+    help="Save the proof. caretrace receipt verify FILE checks it without a network.",
+)
+@click.option(
+    "--number-only", is_flag=True, help="Check only the serial number, for a pack that is not at this member."
+)
+@reading
+def verify(session: Session, pack: One, out: Path | None, *, number_only: bool) -> Answer:
+    """Check whether a pack is genuine, and say what to do with it.
+
+    The verdict is genuine, not-here, cannot-say, scan-again, unknown, wrong-lot, wrong-expiry, expired, recalled,
+    quarantined, dispensed or duplicate-scan. Ask the node of the member that has the pack in hand, or any node with
+    --number-only. This command checks the node's proof against the validators' signatures.
+
+    Without a serial number, only the lot is checked. If its packs have serial numbers, the verdict is then at best
+    serial-needed, or partly-recalled.
+
+    The exit code is 0 only if the pack is genuine and the proof is recent. It is 2 if the barcode was not read for
+    certain or the serial number is missing, and otherwise 6.
+    """
+    look_up = _fetch_lot_verdict if pack.serial is None else fetch_pack_verdict
+    answer, proof = look_up(session, pack, in_hand=not number_only)
+    if out is not None:
+        if proof is None:
+            raise CareTraceError("product.no_series", "there is no proof for a pack that does not exist")
+        out.write_bytes(proof)
+    return answer
+
+
+@click.command("trace", cls=Verb, example="caretrace product trace --gtin 00614141123452 --serial 0042 --node pharmacy")
+@one_pack
+@reading
+def trace(session: Session, pack: One) -> Answer:
+    """Show the history of a pack that this member holds or has dispensed."""
+    found, fields = ask(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))
+    steps = [
+        [each.time, each.action, each.from_, each.to, each.member, each.sscc, each.documents, each.height]
+        for each in found.history
+    ]
+    brief = table(["TIME", "WHAT HAPPENED"], [[each.time, _step_words(each)] for each in found.history], "")
+    return Answer(fields, table([name.upper() for name in _STEPS], steps, "nothing is known")).said(
+        f"Pack {found.serial} of {found.gtin} has {counted(len(steps), 'step')}.", body=brief, mark=None
+    )
+
+
+@click.command("stock", cls=Verb, example="caretrace product stock --node pharmacy")
+@reading
+def stock(session: Session) -> Answer:
+    """List the packs that this member holds, by lot, and its closed containers."""
+    found, fields = ask(session, operations.STOCK, NoQuestion())
+    # Nodes of earlier releases only say whether the whole lot is recalled.
+    is_counted = all("recalled_packs" in each for each in fields["lots"])
+    lots = [
+        [each.gtin, each.lot, each.expiry, each.recalled_packs if is_counted else each.recalled, each.packs]
+        for each in found.lots
+    ]
+    boxes = [[each.sscc, each.packs, each.containers] for each in found.containers]
+    packs = table(["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], lots, "")
+    closed = table(["CONTAINER", "PACKS", "CONTAINERS"], boxes, "")
+    text = f"{packs or 'no packs'}\n\n{closed or 'no closed containers'}"
+    recalled = sum(each.packs if each.recalled else each.recalled_packs for each in found.lots)
+    held = f"{counted(sum(each.packs for each in found.lots), 'pack')} of {counted(len(found.lots), 'lot')}"
+    sentence = f"The stock has {held}." if lots or boxes else "The stock is empty."
+    sentence += f" Recalled: {recalled:,}." * bool(recalled)
+    body = "\n\n".join(filter(None, (packs, closed)))
+    return Answer(fields, text).said(sentence, body=body, mark=Mark.BAD if recalled else None)
+
+
+@click.command("shipments", cls=Verb, example="caretrace product shipments --node wholesaler")
+@reading
+def shipments(session: Session) -> Answer:
+    """List shipments to and from this member, the newest first."""
+    found, fields = ask(session, operations.SHIPMENTS, NoQuestion())
+    rows = [
+        [
+            *(each.shipment, _status_words(each.status), each.from_, each.to, each.time),
+            *(each.until, each.documents, each.price, each.recalled_packs),
+        ]
+        for each in found.shipments
+    ]
+    columns = ["SHIPMENT", "STATUS", "FROM", "TO", "TIME", "UNTIL", "DOCUMENTS", "PRICE", "RECALLED"]
+    return Answer(fields, table(columns, rows, "no shipments", minor=("PRICE", "TIME", "DOCUMENTS"))).listing(
+        rows, f"Found {counted(len(rows), 'shipment')}."
+    )
+
+
+def _status_words(status: str) -> str:
+    """The state shows that the sender has the goods again, but not who has ended the shipment."""
+    return "refused or cancelled" if status == "refused" and is_brief() else code_words(status)
+
+
+@click.command("lot", cls=Verb, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
+@gtin
+@click.option("--lot", metavar="LOT", required=True, help="The lot number.")
+@reading
+def show_lot(session: Session, gtin: str, lot: str) -> Answer:
+    """Show the manufacturer and expiry of a lot, and whether it is recalled.
+
+    After a recall, the member that recalled the lot and the regulators also see how many packs each member has. Each
+    member sees which of its own patients are affected. given_unusable lists packs that were given out unchecked, and
+    were recalled, expired or in quarantine when the ledger learned of it.
+    """
+    found, fields = ask(session, operations.LOT, operations.OneLot(gtin, lot))
+    return Answer(fields, facts(fields.items())).summarised(lambda: _lot_summary(session, found))
+
+
+_AT_CONTAINER = {"packed": "into", "unpacked": "from", "dispensed": "from"}
+
+
+def _step_words(step: answers.PackStep) -> str:
+    parts = {
+        "by": step.member,
+        "from": step.from_,
+        "to": step.to,
+        f"{_AT_CONTAINER.get(step.action, 'with')} container": step.sscc,
+        "under": ", ".join(step.documents or ()),
+    }
+    words = " ".join([step.action, *(f"{word} {value}" for word, value in parts.items() if value)])
+    return f"{words}; it came back" if step.came_back else words
+
+
+def _lot_here(session: Session, here: answers.LotHere) -> str:
+    about = {
+        "recalled of these": here.recalled_packs,
+        "their serials": here.recalled,
+        "given to": list(map(session.wallet.shown, here.patients)),
+        "possibly recalled in": list(map(session.wallet.shown, here.possibly)),
+        "issued to": here.wards,
+    }
+    return facts([("packs here", here.held), *((name, value or None) for name, value in about.items())])
+
+
+def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
+    """Say whether a lot is recalled. Only some packs of it may be, and ``here`` lists this member's."""
+    name = f"Lot {lot.lot} of {lot.gtin}"
+    recall = (
+        f"{name} was recalled by {lot.recaller} on {when(lot.recalled_at)}, class {lot.level}."
+        if lot.recalled_at
+        else ""
+    )
+    parts = [
+        _lot_here(session, lot.here) if lot.here else "",
+        table(
+            ["MEMBER", "HOLDS", "DISPENSED"],
+            ([each.member, each.held, each.dispensed] for each in lot.holders or ()),
+            "",
+        ),
+        table(
+            ["GIVEN UNUSABLE", "REASON", "GIVEN", "REPORTED"],
+            ([each.serial, each.reason, each.given, each.reported] for each in lot.given_unusable or ()),
+            "",
+        ),
+    ]
+    sentence = recall or f"{name} is {'recalled' if lot.recalled else 'not recalled as a whole'}."
+    details = [f"made by {lot.maker}", f"expiry {lot.expiry[:10]}"]
+    return Summary(sentence, details, "\n\n".join(filter(None, parts)), Mark.BAD if recall or lot.recalled else None)
+
+
+@click.command("case", cls=Verb, example="caretrace product case q-mfrgg --node maker")
+@click.argument("quarantine_id", metavar="QUARANTINE")
+@reading
+def show_case(session: Session, quarantine_id: str) -> Answer:
+    """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
+    question = operations.OneQuarantine(find_id(session, IdKind.QUARANTINE, quarantine_id))
+    found, fields = ask(session, operations.QUARANTINE, question)
+    sentence = f"The quarantine of {counted(found.units, 'unit')} of lot {found.lot} is {found.status}."
+    about = {
+        "reason": found.reason,
+        "gtin": found.gtin,
+        "serials": found.serials or None,
+        "maker": found.maker,
+        "at": found.member,
+    }
+    end = f"resolved by {found.resolver} on {when(found.resolved)}" if found.resolved else f"due {when(found.due)}"
+    return Answer(fields, facts(fields.items())).said(
+        sentence, short(found.quarantine), end, body=facts(about.items()), mark=None
+    )
+
+
+@click.command("cases", cls=Verb, example="caretrace product cases --overdue --node maker")
+@click.option("--overdue", is_flag=True, help="Only packs whose manufacturer is late.")
+@reading
+def show_cases(session: Session, overdue: bool) -> Answer:
+    """List packs in quarantine whose manufacturer has not decided yet, the most urgent first."""
+    found, fields = ask(session, operations.QUARANTINES, operations.QuarantinesQuestion(overdue))
+    rows = [
+        [
+            *(each.quarantine, each.status, each.due, each.reason, each.gtin),
+            *(each.lot, each.units, each.maker, _first_serials(each)),
+        ]
+        for each in found.quarantines
+    ]
+    columns = ["QUARANTINE", "STATUS", "DUE", "REASON", "GTIN", "LOT", "UNITS", "MAKER", "SERIALS"]
+    text, lowest = table(columns, rows, "no packs wait for a decision", minor=("MAKER", "GTIN", "SERIALS")), found.from_
+    gap = f"\n\nthis node does not know quarantines from before block {lowest}: ask the node of another member"
+    sentence = f"{counted(len(rows), 'quarantine waits', 'quarantines wait')} for a decision."
+    return Answer(fields, text).listing(rows, sentence).followed_by(gap * (lowest > 1))
+
+
+def _first_serials(case: answers.QuarantinedPacks) -> str:
+    serials = case.serials or []
+    return ", ".join(serials[:_SERIALS_MAX]) + (", .." if len(serials) > _SERIALS_MAX else "")
+
+
+@click.command("rights", cls=Verb, example="caretrace product rights --node maker")
+@reading
+def rights(session: Session) -> Answer:
+    """Show which member makes products under which company prefix, and which members are regulators."""
+    found, fields = ask(session, operations.RIGHTS, NoQuestion())
+    rows = [[each.prefix, each.member] for each in found.prefixes]
+    overseers = ", ".join(found.regulators) or "nobody"
+    prefixes, regulators = table(["PREFIX", "MEMBER"], rows, ""), f"regulators: {overseers}"
+    return Answer(fields, f"{prefixes or 'no prefixes'}\n\n{regulators}").said(
+        f"The members have assigned {counted(len(rows), 'company prefix', 'company prefixes')}.",
+        regulators,
+        body=prefixes,
+        mark=None,
+    )
+
+
+# --- Verdicts ---------------------------------------------------------------------------------------------------------
+# The command checks the node's proof, because a dishonest node could call a counterfeit genuine.
+
+
+_LAST_S = int(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp())
+"""Later expiries are shown as this day."""
+_TO_DO = {
+    "unknown": "put it aside and tell the manufacturer: the ledger knows no such pack",
+    "wrong-lot": "read lot and serial number again; if they are right, put the pack aside and tell the manufacturer",
+    "wrong-expiry": "read the expiry again; if it is right, put the pack aside and tell the manufacturer",
+    "expired": "put it aside",
+    "recalled": "put it aside, and follow the manufacturer's instructions",
+    "quarantined": "put it aside until the manufacturer has decided: caretrace product cases",
+    "dispensed": "do not give it to anybody: it was dispensed before, and this pack may be a copy",
+    "duplicate-scan": "put it aside: two members scanned it, so one of them has a copy",
+    "not-covered": "check it in another way: no member of this network makes this product",
+    "not-here": "put it aside: the number is genuine, but this member does not hold the pack, so it may be a copy",
+    "sent": "put it aside: this member has shipped the pack with this number",
+    "illegitimate": "do not use it: its manufacturer or a regulator found that it is not genuine",
+    "given-here": "this member has dispensed it. If that was a mistake: caretrace product undo",
+    "cannot-say": "check it later: this node may have missed a recall (caretrace status)",
+    "scan-again": "correct the scanner's setting and scan it again: the barcode had to be guessed",
+    "serial-needed": "scan the barcode with the serial number: the lot is not recalled, but the pack was not checked",
+    "partly-recalled": "scan the barcode with the serial number: some packs of this lot are recalled",
+    "arriving": "receive the shipment first: caretrace product shipments",
+    "packed": "take it out of its container first: caretrace product unpack",
+}
+_DOUBTS = ("not-here", "cannot-say", "scan-again", "expired", "dispensed")
+"""Verdicts that a node may give although its proof says genuine: a proof shows neither the holder nor the present."""
+_TAKEN_OUT = "do not use it: it was taken out of use for good"
+# The same in GS1's terms, or shown on a line of its own.
+_NOT_SHOWN = {"current", "data", "height", "proven", "reason", "responderGLN", "time", "verificationTimestamp"}
+
+
+def fetch_pack_verdict(session: Session, pack: One, *, in_hand: bool = True) -> tuple[Answer, bytes | None]:
+    """Ask a node about a pack, check its response, and return the output with the proof.
+
+    The exit code is 0 only if the pack may be used and the proof is recent.
+
+    Raises:
+        CareTraceError: the proof is missing, or does not match the response.
+        ReceiptError: the proof is invalid.
+    """
+    guessed = "true" if isinstance(pack, GuessedPack) else None
+    fields = session.node.get(pack.path, Json, exp=pack.expiry, guessed=guessed, in_hand=None if in_hand else "false")
+    told = as_answer(fields, answers.PackVerdict)
+    proof = from_hex(told.proof) if told.proof else None
+    fields.pop("proof", None)
+    proven = None if proof is None else verify_product_proof(proof, session.genesis, session.epochs)
+    require_proven(pack, told, proven)
+    fields["proven"] = proven is not None
+    if proven is None:
+        word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
+        return _verdict_answer(told, fields, word, "", Exit.UNVERIFIED), None
+    doubt, moment = said_long_ago(proven.time_ms, session.genesis), rfc3339(proven.time_ms)
+    fields |= {"height": proven.height, "time": moment, "current": not doubt}
+    is_sound = proven.verdict == told.verdict == "genuine" and not doubt
+    word = f"yes: the ledger said so at {moment}, after block {proven.height}"
+    if told.verdict != proven.verdict == "genuine":
+        word = f"only the number: the ledger had it at {moment}, after block {proven.height}"
+    failure = Exit.USAGE if told.verdict == "scan-again" else Exit.UNVERIFIED
+    return _verdict_answer(told, fields, word, doubt, Exit.OK if is_sound else failure), proof
+
+
+def _fetch_lot_verdict(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer, bytes | None]:
+    """Verify a pack of which only the lot is known. The proof shows manufacturer, expiry and recall."""
+    asked = {"guessed": isinstance(pack, GuessedPack), "in_hand": in_hand, "exp": pack.expiry}
+    fields = session.node.get(operations.LOT_VERDICT.path(), Json, gtin=pack.gtin, lot=pack.lot, **asked)
+    told = as_answer(fields, answers.LotVerdict)
+    proof = from_hex(told.proof)
+    del fields["proof"]
+    lot, header = verify_lot_proof(proof, gs1.gtin(pack.gtin), gs1.lot(pack.lot or ""), session.genesis, session.epochs)
+    is_usable = (
+        lot is not None
+        and lot.level is None
+        and lot.expiry_s >= header.time_ms // 1000
+        and (pack.expiry is None or is_expiry(pack.expiry, lot.expiry_s))
+    )
+    if not is_usable and told.verdict in ("genuine", "serial-needed"):
+        raise _unproven(f"the node says {told.verdict}, but its proof says that the lot must not be used")
+    if lot is not None and (told.maker, _seconds(told.expiry)) != (
+        lot.member,
+        min(lot.expiry_s, _LAST_S),
+    ):
+        raise _unproven("the node's proof has another manufacturer or expiry than its response")
+    doubt, time = said_long_ago(header.time_ms, session.genesis), rfc3339(header.time_ms)
+    fields |= {"proven": True, "height": header.height, "time": time, "current": not doubt}
+    word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
+    failure = Exit.USAGE if told.verdict in ("scan-again", "serial-needed") else Exit.UNVERIFIED
+    exit_code = Exit.OK if told.verdict == "genuine" and not doubt else failure
+    return _verdict_answer(told, fields, word, doubt, exit_code), proof
+
+
+def _verdict_answer(
+    told: answers.PackVerdict | answers.LotVerdict, fields: Json, proven: str, doubt: str, exit_code: Exit
+) -> Answer:
+    to_do = _TO_DO.get(told.answer or "") or _TO_DO.get(told.verdict)
+    if isinstance(told, answers.PackVerdict) and told.reason == "decommissioned":
+        to_do = _TAKEN_OUT
+    rest = {name: value for name, value in fields.items() if name not in _NOT_SHOWN | {"verdict"}}
+    text = facts([("verdict", told.verdict), ("what to do", to_do), *rest.items(), ("proven", proven)])
+    advice = f" {to_do[0].upper()}{to_do[1:].rstrip('.')}." if to_do else ""
+    summary = Summary(
+        f"Verdict: {told.verdict}.{advice}",
+        body=facts([*((name, value) for name, value in rest.items() if name != "answer"), ("proven", proven)]),
+        mark=Mark.GOOD if told.verdict == "genuine" else Mark.BAD,
+    )
+    return Answer(fields, text, doubt, exit_code).summarised(lambda: summary)
+
+
+def require_proven(pack: One, told: answers.PackVerdict, proven: ProvenPack | None) -> None:
+    """Compare a node's verdict about a pack with its proof. There is no proof that a pack is unknown.
+
+    Raises:
+        CareTraceError: the proof is missing, or does not match. It could be about another pack that is genuine.
+    """
+    verdict = told.verdict
+    if proven is None:
+        if verdict != "unknown":
+            raise _unproven(f"the node says {verdict}, and sent no proof")
+        return
+    if (proven.gtin, proven.serial) != (pack.gtin.zfill(len(proven.gtin)), pack.serial):
+        raise _unproven(f"the node's proof is about another pack: {proven.gtin}, {proven.serial}")
+    true_verdict: str = proven.verdict
+    if pack.lot not in (None, proven.lot):
+        true_verdict = "wrong-lot"
+    elif pack.expiry is not None and not is_expiry(pack.expiry, proven.expiry_s):
+        true_verdict = "wrong-expiry"
+    if verdict != true_verdict and not (true_verdict == "genuine" and verdict in _DOUBTS):
+        raise _unproven(f"the node says {verdict}, but its proof says {true_verdict}")
+    if (told.lot, told.maker) != (proven.lot, proven.maker):
+        raise _unproven("the node's proof has another lot or manufacturer than its response")
+    if _seconds(told.expiry) != min(proven.expiry_s, _LAST_S):
+        raise _unproven("the node's proof has another expiry than its response")
+
+
+def _seconds(time: object) -> int | None:
+    try:
+        return int(datetime.fromisoformat(str(time)).timestamp())
+    except ValueError:
+        return None
+
+
+def _unproven(message: str) -> CareTraceError:
+    return CareTraceError(ReceiptError.code, message, exit_code=Exit.UNVERIFIED, hint="ask the node of another member")
+
+
+# --- Statements -------------------------------------------------------------------------------------------------------
+# The documents that US law requires for a pack (DSCSA, 21 USC 360eee).
+
+
+_SELLER_STATES = (
+    "is authorized as required under the Drug Supply Chain Security Act",
+    "received the product from a person that is authorized as required",
+    "received transaction information and a transaction statement from the prior owner of the product, as required",
+    "did not knowingly ship a suspect or illegitimate product",
+    "had systems and processes in place to comply with verification requirements",
+    "did not knowingly provide false transaction information",
+    "did not knowingly alter the transaction history",
+)
+"""What the seller of a product has to state, after 21 USC 360eee(27)."""
+_GS1_STATEMENT = {
+    "affirmTransactionStatement": True,
+    "legalNotice": "Seller has complied with each applicable subsection of FDCA Sec. 581(27)(A)-(G).",
+}
+"""The same in the words of GS1 US, as used in EPCIS documents (``gs1ushc:dscsaTransactionStatement``)."""
+_NOT_ON_LEDGER = {
+    "regulatedProductName": "--name",
+    "strengthDescription": "--strength",
+    "dosageFormType": "--form",
+    "netContentDescription": "--size",
+}
+"""What the law requires and the ledger lacks: GS1's names, each with its option."""
+
+
+@click.command(
+    "statement", cls=Verb, example="caretrace product statement --gtin 00614141123452 --serial 0042 --node pharmacy"
+)
+@one_pack
+@click.option("--name", "regulatedProductName", metavar="TEXT", help="The product's proprietary or established name.")
+@click.option("--strength", "strengthDescription", metavar="TEXT", help="Its strength, such as 50 mg.")
+@click.option("--form", "dosageFormType", metavar="TEXT", help="Its dosage form, such as tablet.")
+@click.option("--size", "netContentDescription", metavar="TEXT", help="What a pack contains, such as 30 tablets.")
+@click.option(
+    "--address", "addresses", metavar="MEMBER=TEXT", multiple=True, help="A member's business name and address."
+)
+@reading
+def statement(session: Session, pack: One, addresses: tuple[str, ...], **product: str | None) -> Answer:
+    """Write the DSCSA transaction information, history and statement of a pack that this member has.
+
+    Print them after you have shipped the pack and before the receiver accepts it: then they include this sale. Check
+    that the statement is true before you sign it.
+    """
+    pairs = [each.partition("=") for each in addresses]
+    if bad := next((member for member, sign, _ in pairs if not sign), None):
+        raise usage_error(f"{bad!r} names no address", "--address 'MEMBER=NAME, STREET, CITY'")
+    shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry)
+    steps = ask(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
+    # Goods that were sent back, or not accepted in time, have not changed hands.
+    changed = [step for step in steps if step.action == "shipped" and not step.came_back]
+    transfers = [
+        {
+            "time": step.time,
+            "from": step.from_ or None,
+            "to": step.to or None,
+            "documents": None if step.documents is msgspec.UNSET else step.documents,
+            "transaction": step.transaction,
+        }
+        for step in changed
+    ]
+    information = {name: product[name] for name in _NOT_ON_LEDGER} | {
+        "ndc": gs1.national_drug_code(pack.gtin),
+        "gtin": shown.gtin,
+        "serial": shown.serial,
+        "lot": shown.lot,
+        "expiry": shown.expiry,
+        "verdict": shown.verdict,
+        "maker": next((step.member or None for step in steps if step.action == "commissioned"), None),
+        "numberOfContainers": 1,
+        "addresses": {member: address.strip() for member, _, address in pairs},
+    }
+    if changed:
+        last = changed[-1]
+        information |= {"transactionDate": last.time, "from": last.from_ or None, "to": last.to or None}
+    fields = {
+        "information": information,
+        "history": transfers,
+        "statement": list(_SELLER_STATES),
+        "dscsaTransactionStatement": _GS1_STATEMENT,
+    }
+    missing = [option for name, option in _NOT_ON_LEDGER.items() if product[name] is None]
+    note = f"the law also requires details that the ledger does not have: {', '.join(missing)}" if missing else ""
+    return Answer(fields, _statement_text(information, changed), note).headed(
+        f"Pack {shown.serial} of {shown.gtin} has had {counted(len(changed), 'change')} of owner."
+    )
+
+
+def _statement_text(information: Json, transfers: list[answers.PackStep]) -> str:
+    rows = [[each.time, each.from_, each.to, each.documents] for each in transfers]
+    return "\n".join(
+        (
+            "TRANSACTION INFORMATION",
+            facts((field_words(name), value) for name, value in information.items() if value != {}),
+            "\nTRANSACTION HISTORY",
+            table(["TIME", "FROM", "TO", "DOCUMENTS"], rows, "never changed hands"),
+            f"\nTRANSACTION STATEMENT\n{_GS1_STATEMENT['legalNotice']}",
+            "The entity that transfers ownership of this product",
+            ";\n".join(f"({letter}) {line}" for letter, line in zip("ABCDEFG", _SELLER_STATES, strict=True)) + ".",
+        )
+    )
