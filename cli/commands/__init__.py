@@ -1,1 +1,4 @@
-"""A file or a package for each word that can follow ``caretrace``."""
+"""The subcommands of ``caretrace``: one module or package for each.
+
+``cli.main`` imports only the one that is run. A command's docstring is its ``--help`` text.
+"""

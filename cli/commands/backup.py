@@ -1,4 +1,4 @@
-"""``caretrace backup``: prepares for the day on which a node's disk fails."""
+"""``caretrace backup``: creates, downloads and verifies a node's encrypted backups."""
 
 import os
 import re
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 @click.group(cls=Noun)
 def backup() -> None:
-    """Backups of what only this node has."""
+    """Encrypted backups of a node's records, keys and settings."""
 
 
 @backup.command(
@@ -53,10 +53,10 @@ def backup() -> None:
 @click.option("--show", is_flag=True, help="Only show the public part of the key in FILE.")
 @new_passphrase
 def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -> Answer:
-    """Create the key that opens backups, and show its public part.
+    """Create the key that decrypts backups, and show its public key.
 
-    Backups are sealed to the public part, so the node needs no secret for them. Keep FILE offline with the
-    organisation's key. The program age can also open backups with it.
+    Backups are encrypted to the public key, so the node needs no secret for them. Keep FILE offline with the
+    organisation key. The tool age can also decrypt backups with it.
     """
     if show:
         known = [str(each.to_public()) for each in load_key(file, lambda: passphrases.of(file.name))]
@@ -66,7 +66,7 @@ def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -
     done = Answer(fields, facts(fields.items())).said(
         f"{file} has a new key. Make backups for this recipient:", recipient
     )
-    return done.followed_by(f"\n\nTAKE {file} OFFLINE: without it no backup opens.")
+    return done.followed_by(f"\n\nTAKE {file} OFFLINE: without it no backup can be decrypted.")
 
 
 @backup.command(
@@ -81,7 +81,7 @@ def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -
     metavar="AGE1…",
     multiple=True,
     required=True,
-    help="Public part of the key that opens the backup: see backup key.",
+    help="Public key to encrypt the backup to: see backup key.",
 )
 @click.option("--keep", "oldest_s", type=AGO, default="28d", show_default=True, help="Remove older backups.")
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
@@ -99,9 +99,9 @@ def create(
 ) -> Answer:
     """Back up a running or stopped node.
 
-    The command adds new ciphertext to FOLDER/vault, and sealed keys and settings to FOLDER/datakeys and FOLDER/sets.
-    It leaves out the ledger, because a node can fetch that from the other members. If the command is interrupted, run
-    it again. If the home has a missing or damaged file, the command names it, backs up the rest, and
+    The command adds new encrypted records to FOLDER/vault, and encrypted keys and settings to FOLDER/datakeys and
+    FOLDER/sets. It leaves out the ledger, because a node can fetch that from the other members. If the command is
+    interrupted, run it again. If the home has a missing or damaged file, the command names it, backs up the rest, and
     ends with exit code 6.
 
     With --thin, only the first backup of a day copies a large log completely. The others copy its changes, and the
@@ -141,12 +141,12 @@ def create(
 
 
 def _note_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
-    """Tell the node how a backup ended; returns a warning if that fails."""
+    """Record a backup's result for the node's status; returns a warning if that fails."""
     try:
         with as_owner(home.path):
             write_note(home, made_ms, failure, slot)
     except OSError as error:
-        return f"The node's status will not show this backup, because {home.path} takes no writes: {error.strerror}."
+        return f"The node's status will not show this backup, because {home.path} is not writable: {error.strerror}."
     return ""
 
 
@@ -167,7 +167,7 @@ def _create(
     if oldest > now:
         raise usage_error("--keep is in the future, which would remove every older backup", "--keep 28d")
     known = [parse_recipient(each) for each in recipients]
-    with Progress("looked at", "ciphertexts") as progress, as_owner_of_backups(place.path, folder):
+    with Progress("checked", "records") as progress, as_owner_of_backups(place.path, folder):
         told, backups = progress.tell, Backups(folder)
         try:
             return create_set(
@@ -211,7 +211,7 @@ def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["Buck
 @click.option("--endpoint", metavar="URL", help="Address of the object store.  [AWS_ENDPOINT_URL, or Amazon]")
 @click.option("--region", metavar="NAME", help="Region of the bucket.  [us-east-1]")
 @click.option("--credentials", metavar="FILE", type=FILE, help="TOML file with access_key_id and secret_access_key.")
-@click.option("--ca", metavar="FILE", type=FILE, help="Certificate of the store's private authority.")
+@click.option("--ca", metavar="FILE", type=FILE, help="Certificate of the store's private CA.")
 def download(folder: Path, **options: str | Path | None) -> Answer:
     """Fetch the backups in a bucket into a folder, to verify or restore them.
 
@@ -224,7 +224,7 @@ def download(folder: Path, **options: str | Path | None) -> Answer:
         example = "s3://backups/north FOLDER --endpoint https://objects.north.example:9000 --region eu-central-1"
         raise usage_error("the bucket, --endpoint or --region is invalid", example) from None
     if Home(folder).config_file.exists():
-        raise usage_error(f"{folder} is the home of a node", "a folder for backups alone")
+        raise usage_error(f"{folder} is the home of a node", "use a separate folder for backups")
     backups = Backups(folder)
     with _bucket(Home(Path.cwd()), settings, "--") as bucket, Progress("fetched", "files") as progress:
         fetched = mirror.download(bucket, backups, progress.tell)
@@ -238,21 +238,21 @@ def download(folder: Path, **options: str | Path | None) -> Answer:
 @backup.command(
     "verify",
     example="caretrace backup verify /backup/north\n"
-    "caretrace backup verify /backup/north --key north-backup.key    # opens every record",
+    "caretrace backup verify /backup/north --key north-backup.key    # decrypts every record",
 )
 @click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
-@click.option("--key", "key_file", metavar="FILE", type=FILE, help="Open the newest backup, and every record in it.")
+@click.option("--key", "key_file", metavar="FILE", type=FILE, help="Decrypt the newest backup and all its records.")
 @click.option("--node-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase of the node's keys.")
 @passphrase
 def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | None, passphrases: Passphrases) -> Answer:
     """Check a folder of backups completely, without the node, and list what is damaged or missing.
 
-    With --key, the command also opens the newest backup as a restored node would, with all keys and records. Exit code
-    6 if anything is wrong.
+    With --key, the command also decrypts the newest backup as a restored node would, with all keys and records. Exit
+    code 6 if anything is wrong.
     """
     backups = Backups(folder)
     newest = backups.newest()
-    with Progress("verified", "ciphertexts") as progress:
+    with Progress("verified", "records") as progress:
         found = verify_sets(backups, progress.tell)
     fields: dict[str, Any] = {"newest": newest, "backups": found.sets, "ciphertexts": found.blobs}
     bad, words = found.bad, None
@@ -263,7 +263,7 @@ def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | Non
             return [each["encryption"] for each in node_passphrases.open_together(files, "the node's keys")[0]]
 
         identities = load_key(key_file, lambda: passphrases.of(key_file.name))
-        with Progress("opened", "records") as progress:
+        with Progress("decrypted", "records") as progress:
             opened = open_records(backups, newest, identities, open_keys, progress.tell)
         fields["records"] = opened.records
         bad = bad | opened.bad
@@ -287,11 +287,13 @@ def _check_no_home(folder: Path, home: Home, config: Config) -> None:
     """
     vault = [home.resolve(config.vault).resolve()] if isinstance(config.vault, str) else []
     if Home(folder).config_file.exists() or (folder / "vault").resolve() in vault:
-        raise usage_error(f"{folder} has the vault of a node", "a folder for backups alone, best on another disk")
+        raise usage_error(
+            f"{folder} has the vault of a node", "use a separate folder for backups, ideally on another disk"
+        )
 
 
 def answer_with_damage(sentence: str, fields: dict[str, Any], bad: dict[str, str], words: str | None) -> Answer:
-    """Add the damaged or missing items to an answer, and set the exit code."""
+    """Build a command's output that lists damaged or missing items, and set the exit code."""
     shown = facts((name, value) for name, value in fields.items() if name != "next")
     damage = table(["DAMAGED OR MISSING", "WHY"], bad.items(), "") if bad else None
     listed = [{"name": name, "why": why} for name, why in bad.items()]
@@ -304,7 +306,7 @@ def answer_with_damage(sentence: str, fields: dict[str, Any], bad: dict[str, str
 
 
 def _detail(name: str, value: object) -> str:
-    """Write a field of an answer for the line below its sentence."""
+    """Format one field for the detail line below the summary sentence."""
     if name == "next" or value in (None, []):
         return ""
     if name.endswith("_bytes") and isinstance(value, int):

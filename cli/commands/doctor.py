@@ -1,4 +1,4 @@
-"""``caretrace doctor``: finds the faults of a node, also if it does not start."""
+"""``caretrace doctor``: diagnoses a node, even one that does not start."""
 
 import os
 import shlex
@@ -69,6 +69,7 @@ _FIREWALLS = "ask that hospital whether its node runs. If so, check the firewall
 _MAIL_S = 15.0
 _REKEY = "caretrace members rekey --key {name}-organisation.key {home}"
 _RESTART = f"restart it; if that does not help: {_REKEY}, then restart it again"
+# The keys here and in _ADVICE are substrings of the status messages of a node, which may run an older release.
 _WARNING_ADVICE = {
     "backup of": "see docs/guide/merger.md",
     "if one more validator fails": "work continues; stop no other validator until all vote again",
@@ -82,6 +83,7 @@ _REPAIR_DISK = "make a backup now, then repair the disk: docs/operating/repair.m
 _ADVICE = {
     "another machine uses": "if that machine is not yours, the key is stolen: docs/operating/keys.md, Two machines "
     "with one key",
+    "is not writable": _REPAIR_DISK,
     "takes no writes": _REPAIR_DISK,
     "needs a new node key": f"{_REKEY}, then restart it",
     "a recovery that ends it lies in its home": "complete it: caretrace members recover apply; if it was given up: "
@@ -98,7 +100,7 @@ _ADVICE = {
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check; ``try_this`` says what the operator can do."""
+    """The result of one check. The state "doubtful" is a warning; ``try_this`` says what the operator can do."""
 
     subject: str
     state: Literal["good", "doubtful", "bad"]
@@ -122,7 +124,7 @@ def doctor(session: Session) -> Answer:
     text = table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"home": str(home.path), "well": is_well, "findings": [asdict(finding) for finding in findings]}
     faults, doubts = (sum(each.state == state for each in findings) for state in ("bad", "doubtful"))
-    sentence = f"{counted(len(findings), 'check')} found {counted(faults, 'fault')} and {counted(doubts, 'doubt')}."
+    sentence = f"{counted(len(findings), 'check')} found {counted(faults, 'fault')} and {counted(doubts, 'warning')}."
     return Answer(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY).headed(
         sentence, Mark.BAD if faults else Mark.WARNING if doubts else Mark.GOOD
     )
@@ -194,13 +196,13 @@ def _keys(home: Home, config: Config) -> Finding:
         hint = error.hint if isinstance(error, CareTraceError) else None
         return Finding("keys", "bad", str(error), hint or "restore the file from a backup, or: caretrace members rekey")
     if home.next_key_file.exists():
-        found = "new keys are pending: caretrace members rekey was interrupted, or was typed with --out"
+        found = "new keys are pending: caretrace members rekey was interrupted, or was run with --out"
         return Finding("keys", "doubtful", found, "run it again (after members send), then restart the node")
     if mode := rights_of_others(home.key_file.parent.stat()):
         return Finding(
             "keys", "doubtful", f"other users can open their folder (mode {mode:03o})", "chmod 700 its folder"
         )
-    return Finding("keys", "good", "private, and the same that the network knows")
+    return Finding("keys", "good", "private, and they match the keys that the network knows")
 
 
 def _certificate(home: Home, config: Config) -> Finding:
@@ -244,9 +246,9 @@ def _disk(home: Home, config: Config) -> Iterator[Finding]:
             )
             continue
         sync_ms = fsync_ms(folder)
-        found = f"{free_bytes >> 30} GiB are free, a sync takes {sync_ms:.1f} ms"
+        found = f"{free_bytes >> 30} GiB are free, an fsync takes {sync_ms:.1f} ms"
         if sync_ms > _FSYNC_MS_MAX:
-            yield Finding(name, "doubtful", found, "every block waits for two syncs: use a faster disk")
+            yield Finding(name, "doubtful", found, "every block waits for two fsyncs: use a faster disk")
         else:
             yield Finding(name, "good", found)
 
@@ -331,7 +333,7 @@ def _connection(peer: Peer) -> Finding:
     if not peer.connected:
         return Finding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
     if peer.via:
-        return Finding(name, "good", f"connected through {peer.via}, because the direct way fails: {why}")
+        return Finding(name, "good", f"connected through {peer.via}, because the direct connection fails: {why}")
     return Finding(name, "good", "connected")
 
 
@@ -409,7 +411,7 @@ def _stopped(home: Home) -> Finding:
 
 
 def _missed_upgrade(home: Home, config: Config) -> Iterator[Finding]:
-    """Look for the upgrade at which an older program has stopped: release 0.1.0 cannot name it."""
+    """Look for the upgrade at which an older release has stopped: release 0.1.0 cannot name it."""
     # Imported late, by name: it loads the contracts and LevelDB, which no other command needs.
     inspect = import_module("node.runtime.ledger")
     try:
@@ -419,7 +421,7 @@ def _missed_upgrade(home: Home, config: Config) -> Iterator[Finding]:
         return
     if upgrade is not None:
         since = f"the network follows protocol version {upgrade.version} since {rfc3339(upgrade.at_ms)}"
-        found = f"{since}, and this node has no block of it: an older program stops there"
+        found = f"{since}, and this node has no block of it: an older release stops there"
         yield Finding("protocol", "doubtful", found, how_to_support(upgrade.version))
 
 
@@ -454,7 +456,7 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[F
     if not reasons:
         yield Finding("node", "good", f"process {pid} is ready at height {status.height}")
     if unchecked := status.state_unchecked_percent:
-        yield Finding("ledger", "good", f"the node checks its state since the start: {unchecked} % are left")
+        yield Finding("ledger", "good", f"the node is verifying its state after startup: {unchecked} % remaining")
     for warning in status.warnings or []:
         advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
         yield Finding("node", "doubtful", warning, advice)
@@ -483,7 +485,7 @@ def _has_ipv6() -> bool:
 
 
 def dials(host: str, port: int) -> bool:
-    """Tell whether a port answers. A server that listens on all addresses is tried on loopback."""
+    """Return whether a TCP port accepts connections. A wildcard address is tried on loopback."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 - it is read, not bound
     try:
         with socket.create_connection((host, port), timeout=_DIAL_S):
@@ -505,7 +507,7 @@ Check = tuple[Literal["good", "doubtful", "bad"], str, str]
 
 
 def silent_sources(session: Session) -> Iterator[Check]:
-    """Check that the sources in the settings still deliver, and that the node takes their events."""
+    """Check that the configured log sources still deliver, and that the node accepts their events."""
     config = load_config(home_of_node(session), os.environ)
     try:
         states = session.node.get(SOURCES, Sources).sources
@@ -517,7 +519,7 @@ def silent_sources(session: Session) -> Iterator[Check]:
 
 
 def check_sources(config: Config, states: Sequence[SourceState], now_ms: int) -> Iterator[Check]:
-    """Judge each source that has settings, and each program that has sent events."""
+    """Check each configured log source, and each service client that has sent events."""
     known, page = {each.name: each for each in states}, "docs/operating/access-log.md"
     for name in sorted(config.log_sources.keys() | (config.gateway.programs.keys() & known.keys())):
         settings, state = config.log_sources.get(name, LogSource()), known.get(name)

@@ -1,4 +1,4 @@
-"""``caretrace evidence``: the proofs that a member has broken the rules."""
+"""``caretrace evidence``: proofs of equivocation by a validator."""
 
 import click
 
@@ -15,7 +15,7 @@ from cli.summary import Mark, Summary, counted, when
 
 @click.group(cls=Noun)
 def evidence() -> None:
-    """Evidence against members that signed contradicting votes."""
+    """Evidence of equivocation: contradicting votes signed by one member."""
 
 
 @evidence.command("list", example="caretrace evidence list --node north")

@@ -160,19 +160,21 @@ def sign_genesis(draft_file: Path, key_file: Path, card: Path | None, yes: bool,
     if not is_compared:
         note = f"the keys of {founder.name} in the draft were NOT COMPARED with its card. Give --card FILE"
         click.echo(f"warning: {note}", err=True)
-    # The question for the passphrase is the confirmation. A script that types it expects no other question.
+    # The passphrase prompt is the confirmation. A script that answers it expects no other prompt.
     asks_passphrase = key.file.is_sealed and not passphrases.is_given
     if is_attended and not asks_passphrase and not click.confirm(f"Sign this for {founder.name}?", err=True):
         raise CareTraceError("founding.not_confirmed", "nothing was signed")
     signed, _ = sign_draft(before, passphrases.open(key.file, key.name)["organisation"], key.did)
     place = save_draft(signed, draft_file)
     after = "All have signed. Put genesis.json into each home, then: caretrace start"
-    answer = _draft_answer(signed, place, "Pass it on to those who are missing." if signed.missing else after)
+    answer = _draft_answer(
+        signed, place, "Pass it on to the founders who have not signed." if signed.missing else after
+    )
     return answer.with_fields(card_compared=is_compared)
 
 
 def _compare_with_card(founder: Member, card: Path | None, key_file: Path) -> bool:
-    """Refuse a draft that describes a founder otherwise than their card. Return False if there is no card."""
+    """Refuse a draft whose entry for a founder differs from their card. Return False if there is no card."""
     of_home, beside = home_of(None).card_file, card_beside(key_file)
     if card is None and of_home.exists() and load_card(of_home).name == founder.name:
         card = of_home

@@ -23,8 +23,8 @@ _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option(
     "--socket", metavar="FILE", type=click.Path(path_type=Path), required=True, help="The node's token socket."
 )
-@click.option("--data", metavar="DIR", type=FOLDER, required=True, help="Where drafts of consents wait.")
-@click.option("--listen", metavar="HOST:PORT", default="127.0.0.1:8120", show_default=True, help="Where to answer.")
+@click.option("--data", metavar="DIR", type=FOLDER, required=True, help="Folder for draft consents.")
+@click.option("--listen", metavar="HOST:PORT", default="127.0.0.1:8120", show_default=True, help="Listen address.")
 @click.option("--certificate", type=_PEM, help="Serve HTTPS with this certificate, followed by its chain.")
 @click.option("--key", type=_PEM, help="Its private key.  [in the certificate's file]")
 @click.option(
@@ -32,13 +32,13 @@ _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
     "proxies",
     metavar="ADDRESS",
     multiple=True,
-    help="Answer only this load balancer, or a network such as 10.0.0.0/28.",
+    help="Accept requests only from this load balancer, or a network such as 10.0.0.0/28.",
 )
 @client_secret_option
 @click.option("--atna", metavar="HOST:PORT", help="Also receive ATNA audit messages here, as syslog over TLS.")
 @click.option("--atna-certificate", type=_PEM, help="The gateway's certificate for --atna.")
 @click.option("--atna-key", type=_PEM, help="Its private key.  [in the certificate's file]")
-@click.option("--atna-clients", type=_PEM, help="The authorities whose certificates the senders must have.")
+@click.option("--atna-clients", type=_PEM, help="CAs that issue the senders' client certificates.")
 @click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
@@ -51,7 +51,7 @@ _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
     type=click.Choice(["text", "json"]),
     default="text",
     show_default=True,
-    help="For people, or for machines.",
+    help="Format of the log.",
 )
 def gateway(
     socket: Path,
@@ -67,8 +67,8 @@ def gateway(
 ) -> Answer:
     """Run a FHIR R4 server for the hospital's software, and the pages for its staff.
 
-    It holds no keys: with each request it shows the node the caller's access token. Give it a certificate, or put a
-    server with one in front of it. The node's setting [gateway] names the address at which clients reach it.
+    It holds no keys: with each request it passes the node the caller's access token. Give it a certificate, or put a
+    TLS proxy in front of it. The node's setting [gateway] names the address at which clients reach it.
 
     It reads renewed certificates when their files change, and on SIGHUP.
     """

@@ -31,7 +31,7 @@ from cli.session import home_of
 from node.config import multiaddr
 
 _ANSWER_S = 25
-"""How long ``init`` waits for the retention. It is below the 30 s after which pexpect gives up."""
+"""How long ``init`` waits for the retention period. It is below the 30 s after which pexpect gives up."""
 _NOT_APART = (
     "the organisation key has the node's passphrase, which stays on this server. "
     "To give it another one, create the home with --organisation-passphrase-file."
@@ -48,7 +48,7 @@ _NOT_APART = (
 @click.option(
     "--port", type=click.IntRange(1, 65535), default=USUAL_PORT, show_default=True, help="TCP port of the node."
 )
-@click.option("--http", "http_tcp", default="off", show_default=True, help="HOST:PORT for health, and for people.")
+@click.option("--http", "http_tcp", default="off", show_default=True, help="HOST:PORT for probes and users.")
 @click.option(
     "--role",
     type=click.Choice(["validator", "observer"]),
@@ -135,7 +135,7 @@ def _about_cold_key(file: Path, name: str, *, is_new: bool) -> str:
 
 
 def _ask_retention() -> int | None:
-    """Ask for the years; None without an answer. A script that types the passphrases does not expect this question."""
+    """Ask for the years; None without an answer. A script that types the passphrases does not expect this prompt."""
     click.echo(ABOUT_RETENTION, err=True)
     with suppress(KeyboardInterrupt):
         while True:

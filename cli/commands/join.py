@@ -47,7 +47,7 @@ from node.config import Home, load_config
     example="caretrace join ct1-mfrgg…\ncaretrace join --wait\ncaretrace join harbour.invite --home /var/lib/caretrace",
 )
 @click.argument("invite_file", metavar="[INVITATION|FILE]", type=FILE, required=False)
-@click.option("--wait", "waits", is_flag=True, help="Join a network that exists: wait for the call of a member.")
+@click.option("--wait", "waits", is_flag=True, help="Join a network that exists: wait for a member to connect.")
 @home_options
 def join(invite_file: Path | None, waits: bool, options: HomeOptions) -> Answer:
     """Join the founders of a new network, or a network that exists.
@@ -136,7 +136,7 @@ def _store_invite(home: Home, data: bytes, found: Invitation) -> None:
             write_private(home.genesis_file, found.invite.genesis, replace=False)
         except FileExistsError:
             if as_rendered(home.genesis_file.read_bytes()) != found.invite.genesis:
-                detail = f"{home.genesis_file} is of another network than the invite"
+                detail = f"{home.genesis_file} belongs to another network than the invite"
                 raise CareTraceError("genesis.exists", detail, hint="make another home for it") from None
         # A newer invite may replace an older one, because members move.
         write_private(home.invite_file, data, replace=True)

@@ -31,7 +31,7 @@ from cli.summary import counted
 
 @click.group(cls=Noun)
 def key() -> None:
-    """People's keys in a wallet, which sign calls and open records."""
+    """People's keys in a wallet, which sign transactions and decrypt records."""
 
 
 @key.command("new", example="caretrace key new pia --kind patient\ncaretrace key new ben --kind practitioner")
@@ -46,7 +46,7 @@ def key() -> None:
 @keeping
 @new_passphrase
 def new(wallet: Wallet, name: str, kind: Kind, passphrases: Passphrases, no_passphrase: bool) -> Answer:
-    """Create a person's keys: one signs, one opens sealed data.
+    """Create a person's keys: a signing key and an encryption key.
 
     Use NAME@MEMBER for a patient's second hospital. Others then cannot see that both DIDs belong to one person.
     """
@@ -70,7 +70,7 @@ def officer(path: Path, passphrases: Passphrases, no_passphrase: bool) -> Answer
         create_key_file(path, "organisation", new_secrets("organisation"), chosen)
     found = organisation_key(path)
     fields = {"file": str(path), "public_key": found.did.hex(), "created": is_new}
-    note = "" if found.file.is_sealed else "This is a TEST KEY: its file protects nothing."
+    note = "" if found.file.is_sealed else "This is a TEST KEY: its file has no passphrase."
     return Answer(fields, facts(fields.items()), note).said(
         f"{path} has {'a new' if is_new else 'an'} officer's key. Its public part is:", found.did.hex()
     )
@@ -91,9 +91,9 @@ def list_keys(wallet: Wallet) -> Answer:
             rows.append({"name": name, "kind": "unusable", "did": None, "protection": None, "why": str(entry)})
     columns = [[row["name"], row["kind"], row["did"], row.get("why") or row["protection"]] for row in rows]
     empty = f"no keys in {wallet.folder}"
-    brief = table(["NAME", "KIND", "SEALED BY"], [[name, kind, seal] for name, kind, _, seal in columns], "")
+    brief = table(["NAME", "KIND", "PROTECTION"], [[name, kind, seal] for name, kind, _, seal in columns], "")
     return Answer(
-        {"wallet": str(wallet.folder), "keys": rows}, table(["NAME", "KIND", "DID", "SEALED BY"], columns, empty)
+        {"wallet": str(wallet.folder), "keys": rows}, table(["NAME", "KIND", "DID", "PROTECTION"], columns, empty)
     ).said(f"{wallet.folder} has {counted(len(rows), 'key')}.", body=brief, mark=None)
 
 
@@ -113,7 +113,7 @@ def show(wallet: Wallet, who: str) -> Answer:
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.key]")
 @keeping
 def export(wallet: Wallet, who: str, out: Path | None) -> Answer:
-    """Copy a key file out of the wallet. It stays sealed."""
+    """Copy a key file out of the wallet. It stays encrypted."""
     found = wallet.key(who)
     place = out or Path(f"{found.name}.key")
     copy_key_file(found.file, place)
@@ -160,7 +160,7 @@ def _key_answer(key: Key) -> Answer:
         "protection": "passphrase" if key.file.is_sealed else None,
         "file": str(key.file.path),
     }
-    note = "" if key.file.is_sealed else "\nThis is a TEST KEY: its file protects nothing."
+    note = "" if key.file.is_sealed else "\nThis is a TEST KEY: its file has no passphrase."
     shown = Answer(fields, facts(fields.items()))
     sentence = f"The wallet has the {key.file.kind} key {key.name}{', under a passphrase' * key.file.is_sealed}."
     return shown.said(sentence, _did(key) or key.signing_key.hex(), str(key.file.path)).followed_by(note)
@@ -185,7 +185,7 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
     """Replace a person's keys. Do this immediately if somebody else may have the old ones.
 
     The DID and all its consents stay. The old key becomes invalid with the next block, and so do its unused permits.
-    The file stays in the wallet's folder retired/ to open older data. If the command is interrupted, run it again. A
+    The file stays in the wallet's folder retired/ to decrypt older data. If the command is interrupted, run it again. A
     patient also sees who may still act for them, and the command that ends it.
     """
     key = session.key(who)
@@ -221,7 +221,7 @@ def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
 def _have_named(
     session: Session, key: Key, fresh: KeyFile, secrets: dict[str, bytes], passphrase: bytes | None
 ) -> dict[str, Any]:
-    """Have the ledger name the new key if it does not yet; returns fields for the answer."""
+    """Commit the key rotation unless the ledger already has the new key; returns fields for the output."""
     opened = fresh.open_secrets(passphrase)
     if _is_in_force(session, key.did, fresh.public["signing"]):
         return {}
@@ -267,7 +267,10 @@ def _retired_file(key: Key) -> Path:
 
 
 def give_key(session: Session, key: Key, did: bytes, finish: Callable[[], Json]) -> Answer:
-    """Make a new key a patient's by the call that ``finish`` commits, if it is not yet. Write the DID to its file."""
+    """Bind a new key to a patient's DID, and write the DID to the key file.
+
+    ``finish`` commits the transaction. It is skipped if the ledger already has the key.
+    """
     (secrets,), passphrase = session.passphrases.open_together([key.file], key.name)
     told = {} if _is_in_force(session, did, key.signing_key) else finish()
     if key.file.inception != did:

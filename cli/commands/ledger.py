@@ -87,9 +87,7 @@ def tx(session: Session, transaction: str) -> Answer:
     found, fields = ask(session, TRANSACTION, OneTransaction(find_transaction(session, transaction)))
     is_done = found.status == "ok"
     sentence = (
-        f"{found.method} was carried out."
-        if is_done
-        else f"{found.method} was refused: {found.message or found.status}"
+        f"{found.method} was executed." if is_done else f"{found.method} was refused: {found.message or found.status}"
     )
     details = [
         f"tx {short(found.transaction)}",
@@ -177,7 +175,7 @@ def export(session: Session, epochs: bool, out: Path) -> Answer:
 
 @contextmanager
 def _hint(code: str, hint: str) -> Iterator[None]:
-    """Add to a refusal what the operator can try."""
+    """Attach a hint to errors with this code."""
     try:
         yield
     except CareTraceError as error:

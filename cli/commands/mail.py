@@ -27,7 +27,7 @@ _who = click.option("--as", "who", metavar="NAME", help="Who gets the messages. 
 
 @click.group(cls=Noun)
 def mail() -> None:
-    """E-mail: be told of emergencies, requests, new keys and new readers."""
+    """E-mail notifications of emergencies, requests, new keys and new readers."""
 
 
 @mail.command("on", example="caretrace mail on pia@example.org --language de --as pia --node north")

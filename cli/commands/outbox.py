@@ -1,4 +1,4 @@
-"""``caretrace outbox``: lists, sends and drops the signed calls that wait in a wallet."""
+"""``caretrace outbox``: lists, sends and drops the pending transactions in a wallet."""
 
 import time
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ _STATUSES = {"waiting": NOT_YET, "done": "in force", "failed": "failed"}
 
 
 def calls_table(wallet: Wallet, calls: Sequence[KeptCall]) -> str:
-    """Return calls as a table."""
+    """Format outbox transactions as a table."""
 
     def status(kept: KeptCall) -> str:
         return "sent, not confirmed" if kept.state == "waiting" and not kept.is_late else _STATUSES[kept.state]
@@ -29,29 +29,30 @@ def calls_table(wallet: Wallet, calls: Sequence[KeptCall]) -> str:
         [kept.id[:16], status(kept), describe_call(wallet, kept), rfc3339(kept.asked_s * 1000), kept.reason]
         for kept in calls
     ]
-    return table(["CALL", "STATUS", "WHAT", "SINCE", "WHY"], rows, "nothing waits")
+    return table(["TRANSACTION", "STATUS", "WHAT", "SINCE", "WHY"], rows, "nothing is pending")
 
 
 @click.group(cls=Noun)
 def outbox() -> None:
-    """The outbox: what you have signed and is not yet in force."""
+    """The outbox: transactions that you have signed and that are not yet committed."""
 
 
 @outbox.command("list", example="caretrace outbox list")
 @keeping
 def list_calls(wallet: Wallet) -> Answer:
-    """List the calls that wait, and those that failed in the last week. The command does not ask a node."""
+    """List pending transactions, and those that failed in the last week. This needs no node."""
     return _calls_answer(wallet, open_calls(wallet))
 
 
 @outbox.command("send", example="caretrace outbox send --node north\ncaretrace outbox send 3fa9 --node south")
-@click.argument("call_id", metavar="[CALL]", required=False, type=any_case)
+@click.argument("call_id", metavar="[TXID]", required=False, type=any_case)
 @sending_itself
 def send_calls(session: Session, call_id: str | None) -> Answer:
-    """Send the calls that wait, and wait until they are in force.
+    """Submit the pending transactions, and wait until they are committed.
 
-    Expired revocations, exclusions and other restrictions are signed again, unless the ledger has them. Another expired
-    call, such as a grant, is signed again only if you name it. Exit code 7: a call still waits; 4: one has failed.
+    Expired revocations, exclusions and other restrictions are signed again, unless the ledger has them. Any other
+    expired transaction, such as a grant, is signed again only if you name it. Exit code 7: a transaction is still
+    pending; 4: one has failed.
     """
     waiting = [kept for kept in open_calls(session.wallet) if kept.state == "waiting"]
     calls = [_find_call(session.wallet, call_id)] if call_id else waiting
@@ -62,12 +63,12 @@ def send_calls(session: Session, call_id: str | None) -> Answer:
 
 
 @outbox.command("drop", example="caretrace outbox drop 3fa9")
-@click.argument("call_id", metavar="CALL", type=any_case)
+@click.argument("call_id", metavar="TXID", type=any_case)
 @keeping
 def drop(wallet: Wallet, call_id: str) -> Answer:
-    """Give up a call: this wallet no longer sends it, and does not sign it again.
+    """Drop a transaction: this wallet no longer sends it, and does not sign it again.
 
-    A node that has already received the call still carries it out until it expires.
+    A node that has already received it can still commit it until it expires.
     """
     kept = _find_call(wallet, call_id)
     Outbox(wallet.outbox).remove(kept)
@@ -77,16 +78,16 @@ def drop(wallet: Wallet, call_id: str) -> Answer:
         text += f"\nIf a node has received it, it may have come into force already{until}."
         text += f" To find out: caretrace ledger tx {kept.id[:16]}"
     done = Answer(call_fields(wallet, kept) | {"status": "dropped"}, f"dropped: {call}{text}")
-    return done.said("The call is removed from the outbox.", briefly(call), body=briefly(text.strip()))
+    return done.said("The transaction is removed from the outbox.", briefly(call), body=briefly(text.strip()))
 
 
 def _find_call(wallet: Wallet, prefix: str) -> KeptCall:
     found = [kept for kept in Outbox(wallet.outbox).calls() if prefix and kept.id.startswith(prefix)]
     if not found:
-        detail = f"the outbox of {wallet.folder} has no call whose id begins with {prefix}"
+        detail = f"the outbox of {wallet.folder} has no transaction whose id begins with {prefix}"
         raise CareTraceError("call.not_found", detail, hint="caretrace outbox list")
     if len(found) > 1:
-        raise usage_error(f"{len(found)} calls begin with {prefix}", "give more letters")
+        raise usage_error(f"{len(found)} transactions begin with {prefix}", "give a longer prefix")
     return found[0]
 
 
@@ -97,5 +98,5 @@ def _calls_answer(wallet: Wallet, calls: list[KeptCall], exit_code: Exit = Exit.
     note = "\n".join(f"cannot read {path}: it is damaged, or comes from a later release" for path in unreadable)
     fields = {"calls": [call_fields(wallet, kept) for kept in calls], "unreadable": unreadable}
     return Answer(fields, calls_table(wallet, calls), note, exit_code).listing(
-        calls, f"Not in force: {sum(kept.state != 'done' for kept in calls)} of {counted(len(calls), 'call')}."
+        calls, f"Not in force: {sum(kept.state != 'done' for kept in calls)} of {counted(len(calls), 'transaction')}."
     )

@@ -58,10 +58,10 @@ BUSY_PAUSES_S = (1, 2, 5, 10, 30)
 _PAGE = "see docs/operating/source.md"
 _RESULTS = {"different": "added", "same": "were here", "older": "were here", "nothing": "were here"}
 _STANDINGS = {
-    "linked": "had a file",
+    "linked": "had a chart",
     "registered": "were registered without a key",
-    "patient.unknown": "have no file here, and were left out",
-    "source.no_number": "have no number of patient_number_system, and were left out",
+    "patient.unknown": "have no chart here, and were left out",
+    "source.no_number": "have no MRN in patient_number_system, and were left out",
     "source.no_patient": "have no Patient resource in the export, and were left out",
     "registration.objected": "have objected, and were left out",
     "patient.protected": "are protected by the EHR, and were left out",
@@ -98,7 +98,7 @@ def source() -> None:
 @source.command("key", example="caretrace source key --home /var/lib/caretrace > caretrace-jwks.json")
 @reading
 def key(session: Session) -> Answer:
-    """Print the public keys that the EHR must know, as a JWK set. The first call creates the keys."""
+    """Print the public keys that the EHR must know, as a JWK set. The first run creates the keys."""
     home = home_of_node(session)
     load_config(home, os.environ)
     keys, created = source_keys(home)
@@ -120,10 +120,10 @@ def source_keys(home: Home) -> tuple[dict[str, Any], str]:
 
 
 @source.command("test", example="caretrace source test 4711 --home /var/lib/caretrace")
-@click.argument("number")
+@click.argument("number", metavar="MRN")
 @reading
 def check(session: Session, number: str) -> Answer:
-    """Log in at the EHR, and try each search for the patient with a hospital NUMBER. Nothing is stored.
+    """Log in at the EHR, and try each search for the patient with this MRN. Nothing is stored.
 
     It uses the settings in a node's home. The node need not be running. Exits with 1 if a reader would miss something.
     """
@@ -180,14 +180,14 @@ def status(session: Session) -> Answer:
     pairs = (
         ("EHR", found.fhir or "off: source.fhir is not set"),
         ("cannot be read", found.outage and printable(found.outage)),
-        ("last answer", found.answered),
+        ("last response", found.answered),
         ("HL7 v2", found.mllp or "off"),
         ("last message", found.last_message or (found.mllp and "none since the node started")),
-        ("files in step", found.followed),
-        ("files waiting", waiting),
+        ("charts in sync", found.followed),
+        ("charts waiting", waiting),
         ("problems", f"{found.problems}: caretrace source problems" if found.problems else 0),
     )
-    waits = f"{counted(found.followed, 'file is', 'files are')} in step with the EHR."
+    waits = f"{counted(found.followed, 'chart is', 'charts are')} in sync with the EHR."
     sentence = "The EHR cannot be read." if found.outage else waits if found.fhir else "No EHR is connected by FHIR."
     return Answer(msgspec.to_builtins(found), facts(pairs), "", Exit.ERROR if found.outage else Exit.OK).headed(
         sentence, Mark.BAD if found.outage else Mark.WARNING if found.problems else None
@@ -198,7 +198,7 @@ def status(session: Session) -> Answer:
 @click.option("--limit", type=click.IntRange(1, 10_000), default=200, help="How many at most.  [200]")
 @reading
 def problems(session: Session, limit: int) -> Answer:
-    """List the entries of the EHR that were not filed, and the refused messages, the newest first."""
+    """List the entries of the EHR that were not ingested, and the refused messages, the newest first."""
     found, _ = ask(session, PROBLEMS, ProblemsQuestion(limit))
     more = [f"{found.count - limit} more; use --limit"] if found.count > limit else []
     return Answer(
@@ -212,14 +212,14 @@ def problems(session: Session, limit: int) -> Answer:
     "caretrace source pull 4711 --answer Condition/17=new --node north\n"
     "caretrace source pull 4711 --other-person 4800 --node north",
 )
-@click.argument("patient", metavar="NUMBER")
+@click.argument("patient", metavar="MRN")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: r-… or new.")
-@click.option("--other-person", metavar="NUMBER", help="Remove a wrongly merged patient and their records.")
+@click.option("--other-person", metavar="MRN", help="Remove a wrongly merged patient and their records.")
 @reading
 def pull(session: Session, patient: str, answers: tuple[str, ...], other_person: str | None) -> Answer:
-    """Compare one patient's file with the EHR now, and wait for the result. Exits with 1 if something is missing.
+    """Sync one patient's chart with the EHR now, and wait for the result. Exits with 1 if something is missing.
 
-    NUMBER is the hospital's number of the patient, or their DID.
+    You can give the patient's DID instead of the MRN.
     """
     stated = dict(_parse_answer(session, each) for each in answers)
     found, _ = ask(session, PULL_FILE, FileToPull(patient, stated, other_person or ""))
@@ -230,12 +230,12 @@ def pull(session: Session, patient: str, answers: tuple[str, ...], other_person:
             found, _ = ask(session, COPIED_FILE, OfPatient(found.patient))
     if found.failure:
         raise CareTraceError("source.failed", printable(found.failure), hint="the node keeps trying")
-    text = f"the file of {printable(found.number)} has {found.copied} entries of the EHR"
+    text = f"the chart of {printable(found.number)} has {found.copied} entries of the EHR"
     text += f"\n{_listed(found.problems)}" if found.problems else ""
     notes = _questions([each for each in found.problems if each.entry not in stated])
     notes += ["the next caretrace source import applies the answer"] * any(e.entry in stated for e in found.problems)
     return Answer(msgspec.to_builtins(found), text, "\n".join(notes), Exit.ERROR if found.problems else Exit.OK).said(
-        f"The file of {found.number} has {counted(found.copied, 'entry', 'entries')} of the EHR.",
+        f"The chart of {found.number} has {counted(found.copied, 'entry', 'entries')} of the EHR.",
         body=_listed(found.problems) if found.problems else "",
     )
 
@@ -305,7 +305,7 @@ def _is_instant(text: str) -> bool:
 @source.command("import", example="caretrace source import export-1 --node north")
 @click.argument("path", metavar="EXPORT", type=click.Path(path_type=Path, exists=True))
 @click.option("--linked-only", is_flag=True, help="Register no patient without a key.")
-@click.option("--system", default="", metavar="NAME", help="Also delete what this import or program has added.")
+@click.option("--system", default="", metavar="NAME", help="Also delete what this import or client has added.")
 @click.option(
     "--missing",
     type=click.Choice(["report", "withdraw", "keep"]),
@@ -313,9 +313,9 @@ def _is_instant(text: str) -> bool:
 )
 @reading
 def import_export(session: Session, path: Path, linked_only: bool, system: str, missing: str | None) -> Answer:
-    """File a Bulk Data export of any number of patients, and withdraw what it reports as deleted.
+    """Ingest a Bulk Data export of any number of patients, and withdraw what it reports as deleted.
 
-    EXPORT is a folder of NDJSON files, or one of them. Patients who have no file here are counted and left out, unless
+    EXPORT is a folder of NDJSON files, or one of them. Patients who have no chart here are counted and left out, unless
     the node registers them without a key. You can import an export again. Exits with 1 if something was refused.
 
     Without a manifest.json, an export with patients and no deletions counts as whole. If it has only changes, give
@@ -328,7 +328,7 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
             raise CareTraceError("input.no_bundle", str(error)) from None
         with closing(index):
             if missing == "withdraw" and not index.may_be_whole():
-                raise usage_error(f"--missing withdraw requires a whole export, and {path} is none", "leave it out")
+                raise usage_error(f"--missing withdraw requires a whole export, and {path} is partial", "leave it out")
             missing = missing or ("report" if index.may_be_whole() else "")
             standings, results, refused = _import_patients(session, index, missing, registers=not linked_only)
             deleted = index.deleted()
@@ -388,7 +388,7 @@ def _report(index: ExportIndex, missing: str) -> dict[str, Any]:
 def _import_patients(
     session: Session, index: ExportIndex, missing: str, *, registers: bool
 ) -> tuple[Counter[str], Counter[str], int]:
-    """Return the patients by their standing, the records by their result, and the number of problems."""
+    """Return the patients by their registration status, the records by their result, and the number of problems."""
 
     def send(name: str, resources: Sequence[bytes], **more: object) -> ExportedPatient:
         stated = {"name": name, "patient": index.content(name), "resources": resources, "registers": registers}

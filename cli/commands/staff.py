@@ -67,7 +67,7 @@ def list_staff(session: Session, member: str | None) -> Answer:
 
 
 def change_staff(session: Session, change: StaffChange) -> Answer:
-    """Change the staff list of the node's member, and answer with the whole list.
+    """Change the staff list of the node's member, and return the whole list.
 
     Raises:
         CareTraceError: the node is not reachable, or refused the change.
@@ -76,7 +76,7 @@ def change_staff(session: Session, change: StaffChange) -> Answer:
 
 
 def check_staff_text(text: str) -> str:
-    """Return a name or a contact that a staff list can have.
+    """Validate a name or a contact for the staff list, and return it.
 
     Raises:
         CareTraceError: it is too long, or has a tab or a line break.

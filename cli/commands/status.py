@@ -31,7 +31,7 @@ _SUMMARISED = {
     *("state_root", "view", "primary", "validators", "voters", "peers", "quorum", "mempool", "ready", "release"),
     *("protocol", "service_key", "encryption_key", "why_not", "warnings", "duties", "zone"),
 }
-"""The fields that the summary words, or leaves to --verbose. It lists all others, so also those of a newer node."""
+"""The fields that the summary covers, or leaves to --verbose. It lists all others, so also those of a newer node."""
 
 
 @click.command(cls=Verb, example="caretrace status --node north\ncaretrace status --watch")
@@ -65,7 +65,7 @@ def _answer(found: Status, fields: Json) -> Answer:
 
 
 def peer_table(peers: Sequence[Peer]) -> str:
-    """Return the other members as a table."""
+    """Format the connections to the other members as a table."""
     rows = [
         [
             *(each.name, f"through {each.via}" if each.via else each.connected, each.height, each.latency_ms),
@@ -92,7 +92,7 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
         f"block {found.height:,}, {ago(time.time() - found.time_ms / 1000)}" if found.height else "no block yet",
         f"{found.primary} leads" if found.primary else "",
         "" if found.membership == "validator" else found.membership,
-        f"{counted(found.mempool, 'call')} pending" if found.mempool else "",
+        f"{counted(found.mempool, 'transaction')} pending" if found.mempool else "",
         f"release {found.release}" if found.release else "",
         f"protocol {found.protocol.version}" if found.protocol else "",
         f"protocol {upgrade.version} from {when(upgrade.at)}" if upgrade else "",
@@ -106,7 +106,7 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
 
 
 def _last_backup(session: Session) -> str:
-    """Say when the last backup was made, if this user can read the node's home. A missing backup is a duty."""
+    """Say when the last backup was made, if this user can read the node's home. A missing backup is an alert."""
     # Imported late: only a terminal gets it.
     from node.hospital.backup.sets import read_note
 
@@ -126,7 +126,7 @@ def _votes(found: Status) -> str:
 
 
 def duty_text(duty: Duty) -> str:
-    """Describe a duty that needs attention."""
+    """Format an operator alert with the action to take."""
     # The second line is often a command, so it is not wrapped.
     return f"{marked(Mark.BAD if duty.kind in LOSSES else Mark.WARNING, duty.what)}\n  do: {duty.do}"
 
@@ -197,7 +197,7 @@ def _role(found: Status, name: str) -> str:
     if name not in found.validators:
         return "observes"
     if found.voters and name not in found.voters:
-        return "does not vote"
+        return "non-voting"
     return "leads" if name == found.primary else "votes"
 
 
@@ -218,7 +218,7 @@ def _newest_blocks(session: Session) -> str:
         ]
         for each in blocks
     ]
-    return table(["BLOCK", "AGE", "SIGNED BY", "CALLS"], rows, "no block yet")
+    return table(["BLOCK", "AGE", "SIGNED BY", "TRANSACTIONS"], rows, "no block yet")
 
 
 def _calls(block: BlockSummary) -> str:

@@ -98,11 +98,11 @@ _ENTRY_POLICY = "default-src 'none'; script-src 'self'; connect-src 'self'; fram
 Exchange = Callable[..., AbstractContextManager[tuple[Connection, HTTPResponse]]]
 """Sends one request to the node: method, target, body, headers, and the seconds to wait."""
 Answers = Mapping[str, Callable[[], Any]]
-"""What the command answers itself, as JSON, by the path of a GET."""
+"""The JSON routes that the proxy serves itself, by the path of a GET."""
 
 
 def relayed_answers(home: Home, node: Node) -> Answers:
-    """Return what the pages ask for, and the node cannot answer."""
+    """Return the routes that the pages need and the node cannot serve."""
 
     def doctor() -> Json:
         # Imported late: the gateway does not need it.
@@ -121,7 +121,7 @@ def manual_page(name: str) -> bytes | None:
 
 
 class Relay(ThreadingHTTPServer):
-    """Serves one node's pages and routes to browsers on this machine."""
+    """A reverse proxy that serves one node's pages and routes to browsers on this machine."""
 
     daemon_threads = True
     request_queue_size = 64  # A browser opens several connections at once.
@@ -269,7 +269,7 @@ class RelayRequest(BaseHTTPRequestHandler):
                 self._return(connection, response)
         except CareTraceError as error:
             if has_begun:
-                self.close_connection = True  # The browser sees that the answer is incomplete.
+                self.close_connection = True  # The browser sees that the response is incomplete.
             else:
                 self._refuse(502, error.code, str(error))
 
@@ -278,7 +278,7 @@ class RelayRequest(BaseHTTPRequestHandler):
         for name, value in response.getheaders():
             if name.lower() not in _NOT_RETURNED:
                 self.send_header(name, value)
-        if response.length is None:  # An answer without a length, such as the event stream, ends with the connection.
+        if response.length is None:  # An response without a length, such as the event stream, ends with the connection.
             self.send_header("Connection", "close")
         self.end_headers()
         while piece := response.read1(_PIECE_BYTES):
@@ -286,7 +286,7 @@ class RelayRequest(BaseHTTPRequestHandler):
             connection.extend(_IDLE_S)
 
     def _refuse(self, status: int, code: str, detail: str) -> None:
-        if self.headers.get("Sec-Fetch-Mode") == "navigate":  # A person reads this answer, not a script.
+        if self.headers.get("Sec-Fetch-Mode") == "navigate":  # A person reads this response, not a script.
             self._show_refusal(status, detail)
             return
         problem = {"type": "about:blank", "title": detail, "status": status, "code": code, "detail": detail}
