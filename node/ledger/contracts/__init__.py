@@ -1,7 +1,8 @@
-"""The ledger's rules: pure functions of state, call and block time. Every validator computes the same result.
+"""The smart contracts: pure functions of state, transaction and block time, with one result at every validator.
 
 * The rules of each subject: ``consent``, ``access``, ``emergency``, ``treatment``, ``record``, ``people``, ``study``,
-  ``product``, ``members``, ``own_log``. ``rule`` declares a rule, and ``registry`` collects them.
-* What several subjects look up: ``entries``, ``signers``, ``record_state``, ``protocol``.
-* The decision about a read: ``access`` finds the consents, and ``policy`` decides.
+  ``study_export``, ``product``, ``members``, ``log_checkpoints``.
+* ``rule`` declares a rule, and ``registry`` collects them.
+* State that several subjects look up: ``entries``, ``signers``, ``record_state``, ``protocol``.
+* Access decisions: ``access_decisions`` finds the consents that apply, and ``policy`` evaluates them.
 """

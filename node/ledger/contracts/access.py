@@ -1,12 +1,10 @@
 """The rules for reading records: the request, the serving by the custodian, and the reader's confirmation.
 
-The rules come first. Then follows what they look up: the consents that apply, whether a permit is still valid, and
-what is hidden from delegates. ``policy`` decides what consents permit. The last two sections count refused reads, and
-note in the trail who has listed a patient's records.
+``access_decisions`` finds the consents that apply, and checks whether a permit is still valid. The last two sections
+count refused reads, and record in the audit trail who has listed a patient's records.
 """
 
 from collections.abc import Callable, Sequence
-from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
@@ -34,70 +32,51 @@ from caretrace.protocol.access import (
     ServeReads,
 )
 from caretrace.protocol.block import Event
-from caretrace.protocol.codes import PURPOSES, marks_in
-from caretrace.protocol.consent import Provision
+from caretrace.protocol.codes import PURPOSES
 from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.study import RequestForStudy, RequestWithTicket
 from caretrace.protocol.transaction import Transaction, derived_id
-from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
-from node.ledger.contracts.consent import CARE_TEAMS, load_care_teams_with
+from node.ledger.contracts.access_decisions import (
+    case_of,
+    decide_for_study,
+    decided_at_once,
+    read_request,
+    releasing_members,
+    spend,
+    spent_consents,
+    standing_consents,
+    why_withheld,
+)
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, uncitable
 from node.ledger.contracts.entries import (
     ACCESSES,
-    CONSENTS,
-    FOR_CARE_TEAM,
-    FOR_EVERYONE,
-    FOR_MEMBER,
-    FOR_PRACTITIONER,
-    FOR_STUDY,
     PEOPLE,
     RECORDS,
-    RECORDS_READ,
     STUDIES,
-    USES,
     AccessEntry,
-    ActiveConsent,
-    ConsentEntry,
     Entry,
     Patient,
     Person,
     Practitioner,
     RecordEntry,
-    asleep_until_ms,
-    present_name,
-    successors_of,
 )
 from node.ledger.contracts.policy import (
     CLAIM,
-    EMERGENCY,
     OWN,
-    UNCOVERED,
-    UNDATED,
-    Decision,
-    RecordFacts,
     Request,
-    days_of,
     decide,
-    decide_as_holder,
     decide_emergency,
-    for_treatment,
 )
-from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import (
     claim_ends_s,
     is_shut,
-    keeping_members,
     known_record,
-    load_aspects,
     load_holders,
-    load_known,
-    load_versions,
     serving_members,
 )
 from node.ledger.contracts.rule import Call, Changes, ConsentCheck, ContractError, Overlay, rule
 from node.ledger.contracts.signers import (
-    DELEGATES,
     acting_member,
     is_removed,
     known_patient,
@@ -106,8 +85,7 @@ from node.ledger.contracts.signers import (
     signing_person,
     validity,
 )
-from node.ledger.contracts.study import is_admitted, is_open, is_valid_ticket, takes_part, with_admission, withdrawn_ms
-from node.ledger.contracts.treatment import as_grant, treatment_for_staff
+from node.ledger.contracts.study import is_valid_ticket, with_admission
 
 # --- One record -------------------------------------------------------------------------------------------------------
 
@@ -116,7 +94,7 @@ STUDY_PURPOSE = "HRESCH"
 
 
 class Reading(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """What somebody wants to read."""
+    """An attempt to read one record: the requester, the purpose, and the break-glass access (``case``), if any."""
 
     record: bytes
     patient: bytes
@@ -172,9 +150,9 @@ def _patient_of_request(arguments: RequestAccess | RequestForStudy, state: State
     in_emergency=lambda call, _: call.case is not None,
 )
 def request_access(call: Call, state: StateReader) -> Changes:
-    """Ask to read a record. A permit lives until the earlier of the consent's, or the case's, end and ``permit_s``.
+    """Request a record. The permit lasts ``permit_s``, but no longer than its consent or break-glass access.
 
-    A refusal of a known person's request for a known record is told to the patient's trail as well.
+    If the requester and the record are known, a refusal also appears in the patient's audit trail.
     """
     did, person = signing_person(call, state)
     return decide_request(call, state, did, person, call.arguments, derived_id(call.tx_id))
@@ -446,17 +424,17 @@ def _note_received(call: Call, state: StateReader, did: bytes, access_id: bytes)
     return Changes(ACCESSES.put(entry, access_id), (event,))
 
 
-# --- Several records in one call --------------------------------------------------------------------------------------
-# The rule for single calls decides about each record, one after the other. Errors that do not concern the patient, such
-# as a record that does not exist, refuse the whole call.
+# --- Several records in one transaction -------------------------------------------------------------------------------
+# The rule for a single read decides about each record in turn. Errors that do not concern the patient, such as a record
+# that does not exist, refuse the whole transaction.
 #
-# Attack: a block registers a record, and then contains many calls about it and others. The block's quotas use the state
-# before the block, which does not have that record. So these calls cannot name records that were registered in the same
-# block.
+# Attack: a block registers a record, and then contains many transactions about it and others. The block's quotas use
+# the state before the block, which does not have that record. So these transactions cannot name records that were
+# registered in the same block.
 
 
 class _Decisions(NamedTuple):
-    """The decisions about all reads of one call: the writes and events, the refused reads, and the first refusal."""
+    """The decisions about all reads of one transaction: writes, events, refused reads, and the first refusal."""
 
     writes: Writes
     events: list[Event]
@@ -464,9 +442,9 @@ class _Decisions(NamedTuple):
     first: ContractError | None
 
     def changes(self, event: Event) -> Changes:
-        """Return the changes of the call.
+        """Return the changes of the transaction.
 
-        If nothing is permitted, refuse the call with the reason for the first read.
+        If nothing is permitted, refuse the transaction with the reason for the first read.
         """
         if self.first is not None and not self.events:
             raise ContractError(self.first.code, self.first.field, events=(event,))
@@ -484,7 +462,7 @@ def _decide_each(
             changes = decide(overlay, place)
         except ContractError as error:
             alone = error.field
-            # What the call says once, such as its purpose, keeps its name.
+            # An argument that all records share, such as the purpose, keeps its field name.
             if alone in ("record", "access"):
                 error.field = f"{field}[{place}]"
             if not error.events:
@@ -593,7 +571,7 @@ def serve_reads(call: Call, state: StateReader) -> Changes:
 
 
 def served_at_once(state: StateReader, permit: AccessEntry, *, call: Call | None = None) -> int:
-    """Return how many permits like this one a call may serve. ``call`` is given while it is being executed."""
+    """Return how many permits like this one a transaction may serve. Pass ``call`` while executing it."""
     patient = _patient_of(permit.record, state)
     if patient is None or patient == permit.requester:
         return READS_MAX
@@ -636,457 +614,6 @@ def receive_reads(call: Call, state: StateReader) -> Changes:
     patient = _patient_of(permits[0].record, state)
     assert patient is not None, "a permit is for a registered record"
     return decided.changes(ReadsReceived(patient, did, person.member, _reads(decided)))
-
-
-# --- The consents that apply ------------------------------------------------------------------------------------------
-# Each consent is in the list of the grantees that its root names. So a decision only reads a few exact keys, however
-# many consents a patient has. Each list has at most ``consents_per_grantee_max`` grants, and as many exclusions.
-
-
-PROVISIONS_PER_MEMBER_MAX = 10_000
-"""The most provisions that a block may read to decide about the calls of one member's people."""
-
-
-def read_request(
-    state: StateReader,
-    did: bytes,
-    person: Practitioner,
-    record_id: bytes,
-    record: RecordEntry,
-    purpose: str,
-    time_s: int,
-    *,
-    action: str = "read",
-    study: bytes | None = None,
-) -> Request:
-    """Build the policy's request for a practitioner who wants to do something with a record."""
-    version = version_in_force(state)
-    asked = request_by(
-        state, did, person, record.patient, action=action, purpose=purpose, study=study, time_s=time_s, version=version
-    )
-    return _about(state, asked, record_id, record, version)
-
-
-def request_by(
-    state: StateReader,
-    did: bytes,
-    person: Practitioner,
-    patient: bytes,
-    *,
-    action: str,
-    purpose: str,
-    study: bytes | None,
-    time_s: int,
-    version: int,
-) -> Request:
-    """Build the part of a request that does not depend on a record."""
-    teams, role = load_care_teams_with(state, patient, did), f"{person.member}/{person.role}"
-    asked = Request(
-        practitioner=did,
-        member=person.member,
-        role=role,
-        action=action,
-        purpose=purpose,
-        records=(),
-        category="",
-        tags=(),
-        days=UNDATED,
-        time_s=time_s,
-        care_teams=teams,
-        study=study,
-    )
-    if version < 3:
-        return asked
-    successors, asleep_ms = successors_of(person.member, state), asleep_until_ms(state, patient, did)
-    return replace(asked, successors=successors, asleep_until_ms=asleep_ms) if successors or asleep_ms else asked
-
-
-def about_record(state: StateReader, asked: Request, record_id: bytes, record: RecordEntry) -> Request:
-    """Add the facts about a record to a request.
-
-    From protocol version 1 on, these are all facts that the ledger has.
-    """
-    return _about(state, asked, record_id, record, version_in_force(state))
-
-
-def _about(state: StateReader, asked: Request, record_id: bytes, record: RecordEntry, version: int) -> Request:
-    versions = load_versions(state, record_id)
-    asked = replace(
-        asked,
-        records=versions,
-        category=record.category,
-        tags=record.tags,
-        days=days_of(record.year),
-        aspects=load_aspects(state, versions, record_id, record) if version else asked.aspects,
-    )
-    if version >= 4 and (delegates := DELEGATES.get(state, record.patient)):
-        exclusions = {each: exclusions_naming(state, record.patient, each, asked.time_s) for each in delegates}
-        return _with_excluded_delegates(asked, exclusions, None)
-    return asked
-
-
-def standing_consents(state: StateReader, patient: bytes, asked: Request) -> list[tuple[bytes, ConsentEntry]]:
-    """Return the patient's consents and exclusions that name the requester in any way, or everybody.
-
-    A treatment at a practitioner's hospital comes last.
-    """
-    found: dict[bytes, ConsentEntry] = {}
-    lines = _lines(state, patient, asked.practitioner, asked.member, asked.care_teams, asked.study, asked.successors)
-    for line in lines:
-        if line.consent not in found:
-            entry = CONSENTS.get(state, line.consent)
-            assert entry is not None, "every entry of the index exists"
-            if asked.successors:
-                entry = replace(entry, provision=_binding(entry.provision, asked, is_exclusion=entry.is_exclusion))
-            found[line.consent] = entry
-    is_person = asked.practitioner is not None and asked.study is None
-    if is_person and (treatment := treatment_for_staff(state, patient, asked.member, asked.time_s)):
-        found[BY_TREATMENT] = as_grant(patient, asked.member, treatment)
-    return list(found.items())
-
-
-def _binding(provision: Provision, asked: Request, *, is_exclusion: bool = False) -> Provision:
-    """Return a provision whose denials of a successor also name the requester's old hospital. It never permits more.
-
-    In a grant, a denial with exceptions stays as it is, because an exception could outrank another denial.
-    """
-    below = tuple(_binding(child, asked) for child in provision.provisions)
-    if provision.effect == "deny" and (is_exclusion or not below):
-        role = asked.role.partition("/")[2]
-        if any(name in provision.members or f"{name}/{role}" in provision.roles for name in asked.successors):
-            provision = replace(provision, members=(*provision.members, asked.member))
-    return replace(provision, provisions=below)
-
-
-def standing_provision_count(
-    state: StateReader,
-    patient: bytes,
-    practitioner: bytes | None,
-    member: str,
-    study: bytes | None = None,
-    *,
-    version: int = 3,
-) -> int:
-    """Return the number of provisions in the consents that ``standing_consents`` returns, without reading them."""
-    teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
-    successors = successors_of(member, state) if version >= 3 else ()
-    lines = _lines(state, patient, practitioner, member, teams, study, successors)
-    count = sum([line.provision_count for line in lines])
-    if version >= 4 and (more := sum([line.provision_count for line in _delegates_lines(state, patient)])):
-        # Attack: a delegate excludes the others at such length that no block has room for the patient's physician.
-        return max(count, min(count + more, PROVISIONS_PER_MEMBER_MAX))
-    return count
-
-
-def decided_at_once(
-    state: StateReader,
-    patient: bytes,
-    practitioner: bytes | None,
-    member: str,
-    study: bytes | None = None,
-    *,
-    call: Call | None = None,
-) -> int:
-    """Return the most records that one call may have decided by these consents.
-
-    ``call`` is given while it is being executed.
-
-    Attack: a block contains a very long consent, and then requests for many records. The quota for decisions uses the
-    state before the block, without that consent. So in the same block, a call can only be about one record.
-    """
-    version = call.version if call else max(3, version_in_force(state))
-    count = standing_provision_count(state, patient, practitioner, member, study, version=version)
-    if call is not None and count and _is_new(state, patient, practitioner, member, study, call):
-        return 1
-    return PROVISIONS_PER_MEMBER_MAX // max(1, count)
-
-
-def _is_new(
-    state: StateReader, patient: bytes, practitioner: bytes | None, member: str, study: bytes | None, call: Call
-) -> bool:
-    """Tell whether the block of a call has added something that decides about the call."""
-    teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
-    if any(known.time_ms == call.time_ms for team in teams if (known := CARE_TEAMS.get(state, team))):
-        return True
-    successors = successors_of(member, state) if call.version >= 3 else ()
-    lines = _lines(state, patient, practitioner, member, teams, study, successors)
-    consents = (line.consent for line in (*lines, *(_delegates_lines(state, patient) if call.version >= 4 else ())))
-    return any(entry.height == call.height for consent in consents if (entry := CONSENTS.get(state, consent)))
-
-
-def _lines(
-    state: StateReader,
-    patient: bytes,
-    practitioner: bytes | None,
-    member: str,
-    care_teams: tuple[bytes, ...],
-    study: bytes | None,
-    successors: tuple[str, ...],
-) -> tuple[ActiveConsent, ...]:
-    lines = FOR_PRACTITIONER.get(state, patient, practitioner) if practitioner else ()
-    lines += FOR_MEMBER.get(state, patient, member)
-    # A merger lets nobody new read: the successor's exclusions bind the staff that it took over, its grants do not.
-    for successor in successors:
-        lines += tuple(line for line in FOR_MEMBER.get(state, patient, successor) if line.is_exclusion)
-    lines += FOR_EVERYONE.get(state, patient)
-    for team in care_teams:
-        lines += FOR_CARE_TEAM.get(state, team)
-    return lines if study is None else lines + FOR_STUDY.get(state, patient, study)
-
-
-def _delegates_lines(state: StateReader, patient: bytes) -> list[ActiveConsent]:
-    lists = (FOR_PRACTITIONER.get(state, patient, delegate) for delegate in DELEGATES.get(state, patient))
-    return [line for lines in lists for line in lines if line.is_exclusion]
-
-
-def spent_consents(state: StateReader, consents: list[tuple[bytes, ConsentEntry]], asked: Request) -> tuple[bytes, ...]:
-    """Return the consents whose limits this practitioner has reached, with regard to this record."""
-    return tuple([consent for consent, entry in consents if _is_spent(state, consent, entry, asked)])
-
-
-def _is_spent(state: StateReader, consent: bytes, entry: ConsentEntry, asked: Request) -> bool:
-    assert asked.practitioner is not None, "only practitioners have limits"
-    if entry.uses is not None and USES.get(state, consent, asked.practitioner) >= entry.uses:
-        return True
-    if entry.records_max is None:
-        return False
-    records = RECORDS_READ.get(state, consent, asked.practitioner)
-    return asked.records[0] not in records and len(records) >= entry.records_max
-
-
-def spend(state: StateReader, consent: bytes | None, asked: Request) -> Writes:
-    """Return the writes that count a use of a consent, if the consent has limits."""
-    if consent is None or consent == BY_TREATMENT:
-        return {}
-    entry = CONSENTS.get(state, consent)
-    assert entry is not None, "the consent that decided exists"
-    assert asked.practitioner is not None, "only practitioners get permits by consent"
-    writes: Writes = {}
-    if entry.uses is not None:
-        uses = USES.get(state, consent, asked.practitioner)
-        writes |= USES.put(uses + 1, consent, asked.practitioner)
-    if entry.records_max is not None:
-        records = RECORDS_READ.get(state, consent, asked.practitioner)
-        # A correction counts as the same record.
-        if asked.records[0] not in records:
-            writes |= RECORDS_READ.put((*records, asked.records[0]), consent, asked.practitioner)
-    return writes
-
-
-# --- Whether a permit is still valid ----------------------------------------------------------------------------------
-# The ledger's rules check this at each step. A record's holder checks it before it releases a key, and can be stricter.
-
-
-def releasing_members(state: StateReader, access: AccessEntry, record: RecordEntry) -> tuple[str, ...]:
-    """Return the members that may serve a permit. For a legal claim, a hospital only opens its own copy."""
-    if access.consent == BY_CLAIM:
-        return (present_name(access.member, state),)
-    return keeping_members(state, access.record, load_holders(state, access.record, record))
-
-
-def why_withheld(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> str:
-    """Return the code of the reason why a permit is no longer valid at a time; empty if it is valid."""
-    if time_ms > access.until_ms:
-        return "access.permit_ended"
-    person = PEOPLE.get(state, access.requester)
-    assert person is not None, "a permit is for a person who is registered"
-    # Attack: a key was stolen and replaced, and the thief continues to read with open permits.
-    is_replaced = person.signing_key != access.signing_key
-    if is_replaced or (person.member != access.member and isinstance(person, Practitioner)):
-        return "identity.key_replaced" if is_replaced else "identity.moved"
-    if access.consent == BY_CLAIM and isinstance(person, Practitioner):
-        is_held = claim_ends_s(state, access.record, person, access.purpose, time_ms // 1000) is not None
-        return validity(person, time_ms // 1000, state) or ("" if is_held else "consent.denied")
-    if is_shut(load_holders(state, access.record, record), is_own=_is_for_patient(access)):
-        return "record.erased"
-    if _is_for_patient(access):
-        is_own = reads_as_patient(state, record.patient, access.requester, time_ms // 1000)
-        return "" if is_own else "delegation.not_given"
-    assert isinstance(person, Practitioner), "only practitioners read for others"
-    invalid = validity(person, time_ms // 1000, state)
-    if invalid:
-        return invalid
-    asked = _request_of(state, access, record, time_ms)
-    if access.study is not None:
-        return decide_for_study(state, record.patient, asked, access)[0]
-    others = standing_consents(state, record.patient, asked)
-    if access.case is not None:
-        case = case_of(state, access.case)
-        if code := uncitable(case, asked, record.patient, {record.category}, time_ms):
-            return code
-        if not asked.categories <= set(case.categories):
-            return "consent.denied"
-        return decide_emergency(others, asked).code.replace("ok", "")
-    if access.consent == BY_TREATMENT:
-        return decide(for_treatment(others, asked), asked).code.replace("ok", "")
-    assert access.consent is not None, "without a consent only patients read, or for a study or in an emergency"
-    consent = CONSENTS.get(state, access.consent)
-    assert consent is not None, "a consent stays, also when it has been ended"
-    # For the ledger only the grant behind the permit counts, not any other grant. All exclusions count.
-    consents = [(access.consent, consent), *((name, entry) for name, entry in others if entry.is_exclusion)]
-    return decide(consents, asked).code.replace("ok", "")
-
-
-def is_shut_by_holder(
-    state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int, known: RecordFacts
-) -> bool:
-    """Tell whether a holder refuses a valid permit, by everything that is ``known``. This is no rule of the ledger."""
-    if access.consent == BY_CLAIM:
-        return False
-    if _is_for_patient(access):
-        about = (access.record, record, access.purpose, time_ms // 1000)
-        return not decide_for_delegate(state, access.requester, *about, known).is_permitted
-    asked = _request_of(state, access, record, time_ms)
-    if access.study is not None:
-        return bool(decide_for_study(state, record.patient, asked, access, known)[0])
-    if access.case is not None and not {*known.categories} <= {*case_of(state, access.case).categories}:
-        return True
-    ledgers = EMERGENCY if access.case is not None else Decision(True, "granted", access.consent)
-    consents = standing_consents(state, record.patient, asked)
-    return not decide_at_holder(state, consents, asked, known, ledgers).is_permitted
-
-
-def _is_for_patient(access: AccessEntry) -> bool:
-    return access.consent is None and access.study is None and access.case is None
-
-
-def _request_of(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> Request:
-    person = PEOPLE.get(state, access.requester)
-    assert isinstance(person, Practitioner), "only practitioners read for others"
-    about = (access.record, record, access.purpose, time_ms // 1000)
-    return read_request(state, access.requester, person, *about, study=access.study)
-
-
-def decide_for_study(
-    state: StateReader,
-    patient: bytes,
-    asked: Request,
-    permit: AccessEntry | None = None,
-    known: RecordFacts | None = None,
-) -> tuple[str, Decision]:
-    """Decide whether a researcher may read a record for a study.
-
-    Return the code of a refusal, or an empty text, and the decision.
-
-    With a ``permit``, only its own reason counts: the patient's participation, or one consent. A holder also decides by
-    what is ``known`` of the record.
-    """
-    assert asked.study is not None, "only reads for a study come here"
-    study = STUDIES.get(state, asked.study)
-    assert study is not None, "a study stays, also when it has ended"
-    if not is_open(study, asked.time_s) or asked.time_s < study.terms.start_s:
-        return "study.not_open", UNCOVERED
-    if asked.member != study.member and asked.practitioner == study.researcher:
-        return "identity.moved", UNCOVERED
-    stricter = [] if known is None else asked.at_holder(known)
-    if not all(each.categories <= set(study.terms.categories) for each in (asked, *stricter)):
-        return "consent.denied", UNCOVERED
-    others = standing_consents(state, patient, asked)
-    exclusions = [(name, entry) for name, entry in others if entry.is_exclusion]
-    is_in = takes_part(state, asked.study, study, patient) or is_admitted(state, asked.study, study, patient)
-    if (permit is None or permit.consent is None) and is_in:
-        decisions = [decide(exclusions, each) for each in (asked, *stricter)]
-        excluded = next((each for each in decisions if each.reason == "excluded"), None)
-        return ("", decisions[0]) if excluded is None else ("consent.denied", excluded)
-    # After patients have withdrawn, only a later consent that names this study counts. Attack: a consent for one
-    # version of the protocol is used for the next version, which reads more data for other purposes.
-    since_ms = max(withdrawn_ms(state, asked.study, patient), study.time_ms if study.version > 1 else -1)
-    named = [
-        (name, entry)
-        for name, entry in others
-        if asked.study in entry.provision.studies and entry.time_ms > since_ms and not entry.is_exclusion
-    ]
-    if permit is None:
-        decision = decide([*exclusions, *named], asked, spent_consents(state, named, asked))
-    else:
-        decision = decide([*exclusions, *(each for each in named if each[0] == permit.consent)], asked)
-    if known is not None:
-        decision = decide_at_holder(state, [*exclusions, *named], asked, known, decision)
-    return decision.code.replace("ok", ""), decision
-
-
-def case_of(state: StateReader, case: bytes) -> EmergencyEntry:
-    """Return the emergency that a permit cites."""
-    entry = CASES.get(state, case)
-    assert entry is not None, "an emergency that a permit cites exists"
-    return entry
-
-
-# --- What is hidden from delegates ------------------------------------------------------------------------------------
-# A delegate reads as the patient, except for what an exclusion hides from them by name. Their grants do not open that
-# either. Holders decide so under every protocol version. The ledger decides about the grants from version 4 on.
-
-
-Exclusions = list[tuple[bytes, ConsentEntry]]
-_DELEGATES_PURPOSES = ("FAMRQT", "PATRQT")
-"""A delegate may state any purpose. So a record that is hidden for one of these is hidden for all."""
-
-
-def exclusions_naming(state: StateReader, patient: bytes, did: bytes, time_s: int) -> Exclusions:
-    """Return a patient's exclusions whose root names a person, and that have not expired."""
-    lines = (line for line in FOR_PRACTITIONER.get(state, patient, did) if line.is_exclusion)
-    unexpired = (line.consent for line in lines if line.end_s is None or time_s <= line.end_s)
-    return [(consent, entry) for consent in unexpired if (entry := CONSENTS.get(state, consent))]
-
-
-def exclusions_of_grantor(state: StateReader, grant: ConsentEntry, time_s: int) -> Exclusions:
-    """Return the exclusions that limit a grant because they name the delegate who made it.
-
-    After the delegation has ended, only those from before the grant count. Otherwise the exclusion of a former guardian
-    would shut out the physicians who got a grant from that guardian.
-    """
-    if grant.is_exclusion or grant.delegate is None:
-        return []
-    is_current = grant.delegate in DELEGATES.get(state, grant.patient)
-    named = exclusions_naming(state, grant.patient, grant.delegate, time_s)
-    return [(consent, entry) for consent, entry in named if is_current or entry.height <= grant.height]
-
-
-def decide_for_delegate(
-    state: StateReader,
-    did: bytes,
-    record_id: bytes,
-    record: RecordEntry,
-    purpose: str,
-    time_s: int,
-    known: RecordFacts | None,
-) -> Decision:
-    """Decide, as a holder does, about somebody who reads as the patient: only exclusions that name them apply."""
-    if did == record.patient or not (exclusions := exclusions_naming(state, record.patient, did, time_s)):
-        return OWN
-    asked = about_record(state, Request.of_member("", action="read", purpose=purpose, time_s=time_s), record_id, record)
-    known = known or replace(load_known(state, record_id, record), marks=marks_in(record.tags))
-    return _decide_as_delegate(did, exclusions, asked, known)
-
-
-def decide_at_holder(
-    state: StateReader,
-    consents: Sequence[tuple[bytes, ConsentEntry]],
-    asked: Request,
-    known: RecordFacts | None,
-    ledgers: Decision,
-) -> Decision:
-    """Decide as ``decide_as_holder`` does, without the grants of delegates from whom the record is hidden."""
-    grants = sorted((each for _, each in consents if each.delegate and not each.is_exclusion), key=attrgetter("height"))
-    exclusions = {each.delegate: exclusions_of_grantor(state, each, asked.time_s) for each in grants if each.delegate}
-    asked = _with_excluded_delegates(asked, exclusions, known) if grants else asked
-    return decide_as_holder(consents, asked, known, ledgers)
-
-
-def _with_excluded_delegates(asked: Request, exclusions: dict[bytes, Exclusions], known: RecordFacts | None) -> Request:
-    excluded = (
-        did for did, own in exclusions.items() if own and _decide_as_delegate(did, own, asked, known) is not OWN
-    )
-    return replace(asked, excluded_delegates=tuple(excluded))
-
-
-def _decide_as_delegate(did: bytes, exclusions: Exclusions, asked: Request, known: RecordFacts | None) -> Decision:
-    """Decide whether a delegate could read the record of anybody's request."""
-    own = replace(asked, practitioner=did, member="", role="", action="read", care_teams=(), study=None)
-    requests = [replace(own, purpose=each, asleep_until_ms=0) for each in (asked.purpose, *_DELEGATES_PURPOSES)]
-    requests += [stricter for each in requests for stricter in each.at_holder(known)] if known else []
-    decisions = (decide(exclusions, each) for each in requests)
-    return next((each for each in decisions if each.reason == "excluded"), OWN)
 
 
 # --- Refused reads ----------------------------------------------------------------------------------------------------
@@ -1134,7 +661,7 @@ def load_denials(state: StateReader, key: bytes, window: int) -> int:
 
 
 # --- Lists of records -------------------------------------------------------------------------------------------------
-# The trail shows who looked at the list: at most once a day for each practitioner and each operator.
+# The trail shows who listed a patient's records: at most once a day for each practitioner and each operator.
 
 
 DAY_MS = 24 * 3600 * 1000
@@ -1147,13 +674,13 @@ LISTED_DAYS = Table(
 
 
 def is_noted(state: StateReader, patient: bytes, reader: bytes, time_ms: int) -> bool:
-    """Tell whether the ledger already has such a note for this day (UTC)."""
+    """Tell whether the ledger already shows that this reader listed the patient's records on this day (UTC)."""
     return LISTED_DAYS.get(state, patient, reader) == time_ms // DAY_MS
 
 
 @rule(NoteListing)
 def note_listing(call: Call, state: StateReader) -> Changes:
-    """Note that a person looked at the list of a patient's records.
+    """Record that a person viewed the list of a patient's records.
 
     The service key of the member that showed it signs.
     """

@@ -84,7 +84,7 @@ def grant(call: Call, state: StateReader) -> Changes:
 
 
 def _granted(call: Call, state: StateReader, arguments: Grant, acting: Acting) -> Changes:
-    """Return the changes of a grant. It can be a call of its own, or the answer to a request.
+    """Return the changes of a grant. It can be a transaction of its own, or the answer to a request.
 
     Raises:
         ContractError: the grant breaks a rule.
@@ -127,7 +127,7 @@ def exclude(call: Call, state: StateReader) -> Changes:
 
 
 def is_closed_by_patient(state: StateReader, patient: bytes) -> bool:
-    """Tell whether a patient, or somebody who acts for them, has closed the whole file. No ledger rule asks this."""
+    """Tell whether a patient or their delegate has closed the whole chart to everybody. No ledger rule uses this."""
     entries = (CONSENTS.get(state, line.consent) for line in FOR_EVERYONE.get(state, patient) if line.is_exclusion)
     return any(entry and entry.emergency and entry.provision == CLOSING for entry in entries)
 
@@ -256,7 +256,7 @@ def _index_keys(patient: bytes, provision: Provision) -> list[bytes]:
 
 
 def _check_provisions(root: Provision, patient: bytes, call: Call, state: StateReader) -> None:
-    """Check the tree of provisions in a patient's call: its root, and then each provision.
+    """Check the tree of provisions in a patient's transaction: its root, and then each provision.
 
     Raises:
         ContractError: names the position and the broken rule.
@@ -428,10 +428,10 @@ def _changed_team(before: tuple[bytes, ...], arguments: ChangeCareTeam) -> tuple
 
 
 def check_delegate(arguments: Value, signer: bytes, state: StateReader, time_s: int) -> None:
-    """Check that a delegate's call does not get around an exclusion. This is a rule from protocol version 4 on.
+    """Check that a delegate's transaction does not get around an exclusion. This is a rule from protocol version 4 on.
 
     Raises:
-        ContractError: only the patient may make this call.
+        ContractError: only the patient may make this transaction.
     """
     if isinstance(arguments, EndExclusion):
         entry = CONSENTS.get(state, arguments.exclusion)
@@ -530,7 +530,7 @@ REQUESTS_PER_MEMBER_MAX = 8
 
 
 class RequestEntry(Entry, frozen=True, kw_only=True):
-    """A request: the patient, the practitioner, the content, the time limit, and the answer with the consent."""
+    """A consent request: patient, practitioner, scope, deadline, and the patient's decision with its consent."""
 
     patient: bytes
     practitioner: bytes
@@ -548,7 +548,7 @@ class RequestEntry(Entry, frozen=True, kw_only=True):
 
 
 class PendingRequest(Entry, frozen=True, kw_only=True):
-    """A line in a person's list: a request that uses up a place until a certain time."""
+    """An entry in a person's list of consent requests. It counts towards the limits until ``ends_ms``."""
 
     request: bytes
     practitioner: bytes

@@ -1,4 +1,7 @@
-"""The rules about emergencies: a practitioner reads without consent, and another member reviews it."""
+"""The rules for break-glass access: a practitioner reads without consent, and another member reviews it.
+
+Stored names and error codes say "emergency" or "case" for one break-glass access.
+"""
 
 from collections.abc import Set as AbstractSet
 
@@ -48,14 +51,14 @@ from node.ledger.contracts.signers import (
 )
 from node.ledger.contracts.treatment import TREATING, has_others_treating, others_treating, treats
 
-# --- Cases ------------------------------------------------------------------------------------------------------------
+# --- Break-glass accesses ---------------------------------------------------------------------------------------------
 
 
 OPEN_CASES_MAX = 64
 
 
 class EmergencyEntry(Entry, frozen=True, kw_only=True):
-    """An emergency: the patient, the practitioner, the reason, the second signer, the end, and its review."""
+    """A break-glass access: the patient, the practitioner, the reason, the co-signer, the end, and its review."""
 
     patient: bytes
     practitioner: bytes
@@ -74,7 +77,7 @@ class EmergencyEntry(Entry, frozen=True, kw_only=True):
 
 
 class OpenCase(Entry, frozen=True):
-    """A line in a practitioner's list: an emergency without a review, and the time by which it should be reviewed."""
+    """An entry in a practitioner's list of unreviewed break-glass accesses, with the deadline for the review."""
 
     case: bytes
     review_by_ms: int
@@ -107,7 +110,7 @@ CASE_PLACES = Table(
 
 
 def load_case_place(state: StateReader, subject: bytes, number: int) -> bytes:
-    """Return the id of an emergency by its number among those that concern a person or a member."""
+    """Return the id of an emergency by its index among those that concern a person or a member."""
     case = CASE_PLACES.get(state, subject, number)
     assert case is not None, "the list has as many entries as the count says"
     return case
@@ -148,12 +151,12 @@ def _reviewed(
 
 
 def permits(case: EmergencyEntry, time_ms: int) -> bool:
-    """Tell whether an emergency permits readings at a time."""
+    """Tell whether an emergency permits reads at a time."""
     return time_ms <= case.until_ms and case.verdict != "unjustified"
 
 
 def uncitable(case: EmergencyEntry, asked: Request, patient: bytes, categories: AbstractSet[str], time_ms: int) -> str:
-    """Return why a reading may not cite an emergency at this time, as a code; empty if it may."""
+    """Return why a read may not cite an emergency at this time, as a code; empty if it may."""
     if case.practitioner != asked.practitioner:
         return "case.not_yours"
     if case.member != asked.member:
@@ -376,7 +379,8 @@ def _find_second(call: Call, state: StateReader, denied: EmergencyDenied) -> byt
     """
     if len(call.signers) > 1:
         did = _independent(call, state, call.signers[1], denied.member)
-        # Two people from two hospitals should agree, not two servers. This call cannot name the second one's login.
+        # Two people from two hospitals should agree, not two servers. This transaction cannot name the second one's
+        # login.
         if did is None or KEPT_KEYS.get(state, did):
             raise ContractError("emergency.second_not_independent", "signers", events=(denied,))
         return did
@@ -451,7 +455,10 @@ def restores_trust(entry: EmergencyEntry, state: StateReader) -> bool:
 
 
 def load_unjustified(state: StateReader, subject: bytes) -> EmergencyEntry | None:
-    """Return the emergency because of which a practitioner, or a member by its organisation key, needs a second."""
+    """Return the unjustified emergency for which a subject needs a second hospital's agreement.
+
+    The subject is a practitioner's DID, or a member's organisation key.
+    """
     case = UNJUSTIFIED.get(state, subject)
     return None if case is None else CASES.get(state, case)
 

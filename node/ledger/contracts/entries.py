@@ -110,7 +110,7 @@ class ConsentEntry(Entry, frozen=True, kw_only=True):
 
 
 class ActiveConsent(Entry, frozen=True, kw_only=True):
-    """A line in a grantee's list: a consent that was not ended, its last second, and its provisions' number."""
+    """An entry in a grantee's index: a consent that was not ended, its last second, and its count of provisions."""
 
     consent: bytes
     is_exclusion: bool
@@ -121,7 +121,7 @@ class ActiveConsent(Entry, frozen=True, kw_only=True):
 class AccessEntry(Entry, frozen=True, kw_only=True):
     """A permit to read: the requester and their key, the consent, study or emergency, its end, and whether it was used.
 
-    Without consent, study and case, it is the patient's own reading.
+    Without consent, study and case, the requester reads as the patient.
     """
 
     record: bytes
@@ -245,11 +245,12 @@ def load_active(state: StateReader, index_key: bytes) -> tuple[ActiveConsent, ..
 
 # --- Moves ------------------------------------------------------------------------------------------------------------
 # A consent is for a person at one hospital. After a move, another organisation receives what the patient shares. So
-# whatever permits the person by name sleeps until the patient agrees. Denials never sleep (docs/adr/0072).
+# whatever permits the person by name is suspended ("asleep") until the patient agrees. Denials are never suspended
+# (docs/adr/0072).
 
 
 class Move(Entry, frozen=True):
-    """A practitioner's last move: the member before it, its time, and its number, counted from 1."""
+    """A practitioner's last move: the member before it, its time, and its serial, counted from 1."""
 
     before: str
     time_ms: int
@@ -287,7 +288,7 @@ PATIENT_MOVES = Table(
 
 
 def asleep_until_ms(state: StateReader, patient: bytes, practitioner: bytes) -> int:
-    """Return the time up to which a patient's permits of a practitioner sleep; 0 if none do."""
+    """Return the time up to which a patient's grants to a moved practitioner are suspended; 0 if none are."""
     move = MOVES.get(state, practitioner)
     return 0 if move is None or FOLLOWED.get(state, patient, practitioner) == move.number else move.time_ms
 
@@ -298,9 +299,9 @@ def former_hospitals(state: StateReader, patient: bytes) -> tuple[str, ...]:
 
 
 # --- Successors -------------------------------------------------------------------------------------------------------
-# Nothing is rewritten when a member leaves: its people and records keep its name, and so do receipts and trails. So
-# never compare the names of members: ask here. Only a removed member has a successor, and it never returns, so each way
-# ends.
+# Nothing is rewritten when a member leaves: its people and records keep its name, and so do receipts and audit trails.
+# So never compare the names of members: use these functions. Only a removed member has a successor, and it never
+# returns, so every chain of successors ends.
 
 
 class SuccessorEntry(Entry, frozen=True):
@@ -337,12 +338,12 @@ def present_name(member: str, state: StateReader) -> str:
 
 
 def all_names(member: str, state: StateReader) -> tuple[str, ...]:
-    """Return the name of a current member, and then the names of those whose work it does."""
+    """Return the name of a current member, and then the names of its predecessors."""
     return (member, *PREDECESSORS.get(state, member))
 
 
 def acts_for(acting: str, member: str, state: StateReader) -> bool:
-    """Tell whether ``acting`` is ``member``, or does its work now. For equal names, this reads nothing."""
+    """Tell whether ``acting`` is ``member``, or its last successor. For equal names, this reads nothing."""
     return acting == member or present_name(member, state) == acting
 
 

@@ -1,4 +1,7 @@
-"""Records the seals of hospitals' own access logs: in order, and at most one in 50 minutes for each member."""
+"""Records the checkpoints of hospitals' access logs: in order, and at most one in 50 minutes for each member.
+
+A checkpoint is the Merkle root of a batch of log entries. Stored names say "seal" for it.
+"""
 
 from caretrace.protocol.codec import Bytes32, Uint, Value
 from caretrace.protocol.declaring import Key, StateReader, Table
@@ -10,19 +13,19 @@ PAUSE_MS = 50 * 60 * 1000
 
 
 class SealEntry(Value, frozen=True):
-    """A member's newest seal, with the time of its block."""
+    """A member's newest access log checkpoint: its serial, the time of its block, and its Merkle root."""
 
     number: Uint
     time_ms: Uint
     root: Bytes32
 
 
-SEALS = Table(Key("log").by_name("member"), SealEntry, "The newest seal of a member's own access log")
+SEALS = Table(Key("log").by_name("member"), SealEntry, "The newest checkpoint of a member's access log")
 
 
 @rule(SealLog)
 def seal(call: Call, state: StateReader) -> Changes:
-    """Seal the next part of the member's access log."""
+    """Store the next checkpoint of the member's access log."""
     arguments: SealLog = call.arguments
     acting_member(call, state, position=0, count=1)
     before = SEALS.get(state, call.payer)

@@ -106,8 +106,9 @@ from node.ledger.contracts.treatment import (
 )
 
 # --- Proposals and votes ----------------------------------------------------------------------------------------------
-# A quorum of the current validators decides. The call that completes the quorum also carries the proposal out. This can
-# be a vote, or a change that leaves fewer validators. So after each call, all open proposals are checked again.
+# A quorum of the current validators decides. The transaction that completes the quorum also carries the proposal out.
+# This can be a vote, or a change that leaves fewer validators. So after each transaction, all open proposals are
+# checked again.
 
 
 PROPOSAL_MS = 14 * 24 * 3600 * 1000
@@ -274,7 +275,7 @@ def _is_possible(entry: ProposalEntry, state: StateReader, parameters: Parameter
 
 
 SEAT_MS = 14 * 24 * 3600 * 1000
-SEATS = Table(Key("seat").by_name("member"), int, "Until when a member's node may take its seat, in milliseconds")
+SEATS = Table(Key("seat").by_name("member"), int, "Until when a member's node may start validating, in milliseconds")
 
 
 def _check_change(change: Change, state: StateReader, parameters: Parameters) -> None:
@@ -342,7 +343,7 @@ def _check_newcomer(card: Admit, state: StateReader) -> None:
 
 
 def _check_sound(named: Admit | ReplaceKeys, where: str = "") -> None:
-    """Check that the keys are secure, so that nobody else can sign or open in the member's name.
+    """Check that the keys are secure, so that nobody else can sign or decrypt in the member's name.
 
     Raises:
         ContractError: names the key.
@@ -402,7 +403,8 @@ def _carry_out(change: Change, call: Call, state: StateReader) -> Changes:
 def _set_role(change: SetRole, member: MemberEntry, call: Call, state: StateReader) -> Changes:
     if call.version < 3 or change.role != "validator":
         return _with_roles(member, (change.role,), call, state)
-    # A node that is switched off never takes its seat. So this vote cannot raise the quorum above those who answer.
+    # A node that is switched off never accepts the validator role. So this vote cannot raise the quorum above the
+    # number of running validators.
     until_ms = call.time_ms + SEAT_MS
     return Changes(SEATS.put(until_ms, member.name), (SeatOffered(member.name, member.organisation_key, until_ms),))
 
@@ -549,7 +551,7 @@ def take_seat(call: Call, state: StateReader) -> Changes:
 
 
 def has_offer(member: MemberEntry, time_ms: int, state: StateReader) -> bool:
-    """Tell whether an observer may take a validator's seat at this time. An offer waits while all seats are taken."""
+    """Tell whether an observer may become a validator at this time. An offer waits while the validator set is full."""
     is_offered = "validator" not in member.roles and time_ms <= (SEATS.get(state, member.name) or -1)
     return is_offered and len(load_validators(state).validators) < VALIDATORS_MAX
 
@@ -710,8 +712,8 @@ def _hand_over(change: Succeed, call: Call, state: StateReader) -> Changes:
 
 
 # --- Evidence ---------------------------------------------------------------------------------------------------------
-# Any member can report two votes that an honest node never signs both. The call itself proves to anyone who knows the
-# network that one key signed them. The members then decide by vote what to do.
+# Any member can report two votes that an honest node never signs both. The transaction itself proves to anyone who
+# knows the network that one key signed them. The members then decide by vote what to do.
 
 
 # A week of blocks at one a minute. Older evidence is for an auditor, who has a copy of the ledger.
@@ -775,7 +777,7 @@ def prove_equivocation(call: Call, state: StateReader) -> Changes:
 
 
 # --- Reopening a stuck ledger -----------------------------------------------------------------------------------------
-# There is no call for this: the organisations have signed the reopening, and the next block applies it.
+# There is no transaction for this: the organisations have signed the reopening, and the next block applies it.
 
 
 def check_reopened_members(reopening: Reopening, state: StateReader) -> None:
@@ -788,12 +790,12 @@ def check_reopened_members(reopening: Reopening, state: StateReader) -> None:
     for validator in reopening.validators.validators:
         member = MEMBERS.get(state, validator.name)
         if member is None or not member.roles:
-            raise ReopeningError(f"{validator.name} is no member of this network")
+            raise ReopeningError(f"{validator.name} is not a member of this network")
         if load_officers(member, state).officers.keys[0] != validator.organisation_key:
-            raise ReopeningError(f"{validator.name} has another organisation key")
+            raise ReopeningError(f"the organisation key of {validator.name} does not match the ledger")
         keys = new.get(validator.name)
         if keys is None and member.node_key != validator.node_key:
-            raise ReopeningError(f"{validator.name} has another node key")
+            raise ReopeningError(f"the node key of {validator.name} does not match the ledger")
         try:
             _check_unused({} if keys is None else _keys_of(keys), state)
         except ContractError as error:

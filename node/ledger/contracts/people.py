@@ -105,7 +105,8 @@ from node.ledger.contracts.study import ETHICS_BOARDS, SEALED_RULES, listed_at
 def register_patient(call: Call, state: StateReader) -> Changes:
     """Register a patient. The patient's new key signs first, then the service key of the sponsoring member.
 
-    From protocol version 4 on, a member's key as the sealing key says that the patient has no key yet.
+    From protocol version 4 on, a member's key as the encryption key (``sealing_key``) says that the patient has no key
+    yet.
     """
     arguments: RegisterPatient = call.arguments
     did = _newcomer(call, arguments.sealing_key, state)
@@ -115,7 +116,7 @@ def register_patient(call: Call, state: StateReader) -> Changes:
         member=call.payer, signing_key=did, sealing_key=arguments.sealing_key, newest_consent=None, newest_record=None
     )
     writes = PEOPLE.put(entry, did)
-    # A member's replaced keys stay in that table, so a call that was signed before a replacement still counts.
+    # A member's replaced keys stay in that table, so a transaction that was signed before a replacement still counts.
     if call.version >= 4 and MEMBER_KEYS.get(state, arguments.sealing_key) is not None:
         writes |= KEPT_KEYS.put(True, did)
     return Changes(writes, (PatientRegistered(did, call.payer),))
@@ -126,7 +127,7 @@ def register_patient(call: Call, state: StateReader) -> Changes:
 def enrol_practitioner(call: Call, state: StateReader) -> Changes:
     """Enrol a practitioner. The practitioner signs first, then the member's service key.
 
-    The same member can renew an enrolment, with another role, period or sealing key. From protocol version 3 on,
+    The same member can renew an enrolment, with another role, period or encryption key. From protocol version 3 on,
     another member can take the practitioner over. After a revocation, the practitioner needs a new DID.
     """
     arguments: EnrolPractitioner = call.arguments
@@ -168,7 +169,7 @@ def enrol_practitioner(call: Call, state: StateReader) -> Changes:
 
 
 def _moved(call: Call, state: StateReader, did: bytes, before: Practitioner) -> Writes:
-    """Return the writes that note a practitioner's move to the paying member."""
+    """Return the writes that record a practitioner's move to the paying member."""
     # Attack: the old hospital still has the key that it kept, and reads with it in the new one's name.
     if KEPT_KEYS.get(state, did):
         raise ContractError("identity.kept_key", "signers")
@@ -255,7 +256,7 @@ def _check_keys(signing_key: bytes, sealing_key: bytes, state: StateReader) -> N
     Raises:
         ContractError: one of them is not secure, or belongs to a member.
     """
-    # With a key of small order, anybody could sign or open in this person's name.
+    # With a key of small order, anybody could sign or decrypt in this person's name.
     if not is_sound_signing_key(signing_key):
         raise ContractError("identity.signing_key_unsound", "signers")
     if not is_sound_sealing_key(sealing_key):
@@ -401,15 +402,15 @@ def _with_recoveries(patient: bytes, entry: RecoveryEntry, *cases: RecoveryCase)
 
 
 # --- Claims -----------------------------------------------------------------------------------------------------------
-# A patient whom a hospital has registered without a key gets the file at its desk. The call is that of a recovery,
-# because programs of 0.5.0 must still prove the trail.
+# A patient whom a hospital has registered without a key claims the chart at its registration desk. The transaction is
+# that of a key recovery, because release 0.5.0 must still be able to verify the audit trail.
 
 
 CLAIMS = Table(Key("claimed").by_id("patient"), int, "The height at which a patient without a key got their first one")
 
 
 def began_without_key(state: StateReader, patient: bytes) -> bool:
-    """Tell whether a hospital has registered a patient without a key. They may have claimed the file since."""
+    """Tell whether a hospital has registered a patient without a key. They may have claimed the chart since."""
     return is_unclaimed(state, patient) or CLAIMS.get(state, patient) is not None
 
 
@@ -435,7 +436,7 @@ def concerned_members(state: StateReader, patient: bytes) -> set[str]:
 def _attesting_member(call: Call, state: StateReader, patient: bytes, *, first: int) -> str:
     """Check the members that sign for a patient, from the position ``first`` on. Return the first of them.
 
-    One is enough for an unclaimed patient of whom it has all records, because it can open nothing that it lacks.
+    One is enough for an unclaimed patient if it holds all their records, because it gains access to nothing new.
     """
     is_alone = len(call.signers) == first + 1 and is_unclaimed(state, patient)
     count = first + (1 if is_alone else 2)
@@ -484,7 +485,7 @@ def _delegated(call: Call, state: StateReader, patient: bytes, arguments: Delega
         raise ContractError("delegation.self", "delegate")
     if PEOPLE.get(state, arguments.delegate) is None:
         raise ContractError("delegation.unknown", "delegate")
-    # Attack: a hospital that a patient has shut out lets itself in by the key of her helper.
+    # Attack: a hospital that a patient has excluded gains access with the key of her delegate.
     if KEPT_KEYS.get(state, arguments.delegate):
         raise ContractError("delegation.kept_key", "delegate")
     _check_scopes(arguments.scopes)
@@ -607,8 +608,8 @@ def end_guardianship(call: Call, state: StateReader) -> Changes:
 
 
 # --- Links ------------------------------------------------------------------------------------------------------------
-# A patient tells chosen readers, under a seal, that another DID is also theirs. The other DID and its signature are
-# inside the seal. So the ledger shows that a patient has a link, but not to which DID (docs/spec/records.md, Links).
+# A patient tells chosen readers that another DID is also theirs. The other DID and its signature are encrypted. So the
+# ledger shows that a patient has a link, but not to which DID (docs/spec/records.md, Links).
 
 
 LINKS_MAX = 8
@@ -627,7 +628,7 @@ LINKS = Table(Key("links").by_id("patient"), tuple[LinkEntry, ...], "A patient's
 
 @rule(LinkIdentity)
 def link(call: Call, state: StateReader) -> Changes:
-    """Store a patient's message about another DID. Only its readers can open it."""
+    """Store a patient's message about another DID. Only its readers can decrypt it."""
     arguments: LinkIdentity = call.arguments
     did, _ = signing_patient(call, state)
     links = LINKS.get(state, did)
@@ -679,7 +680,7 @@ def choose_member(call: Call, state: StateReader) -> Changes:
 
 @rule(Follow)
 def follow(call: Call, state: StateReader) -> Changes:
-    """Let everything that a patient has given a practitioner by name hold at the practitioner's new hospital."""
+    """Extend everything that a patient has granted a practitioner by name to the practitioner's new hospital."""
     arguments: Follow = call.arguments
     did, _, delegate = acting_patient(call, state, arguments.patient, "consent")
     if is_recovery_confirmed(state, did, call.time_ms):

@@ -1,6 +1,6 @@
 """Decides whether a patient's consents permit something, and by which provision (docs/spec/contracts/decision.md).
 
-The decision reads no state. ``node.ledger.contracts.access`` finds the consents for it.
+The decision reads no state. ``node.ledger.contracts.access_decisions`` finds the consents for it.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -53,7 +53,7 @@ class RecordFacts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Aspects:
-    """The aspects of a record as bits of a number: each category together with each label, and the record as a whole.
+    """The aspects of a record as a bit mask: each category together with each label, and the record as a whole.
 
     So one comparison with a provision is enough to find all matching aspects.
 
@@ -138,18 +138,18 @@ _PLURALS = {"study": "studies"}
 
 
 class Request(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """The question for the policy: who wants to do what with which record, for what purpose, and when.
+    """An access request for the policy: who wants to do what with which record, for what purpose, and when.
 
     If a member acts by itself, ``practitioner`` is None and ``role`` is empty. ``role`` has the form of provisions,
     such as ``north/physician``. ``care_teams`` are the patient's teams with this practitioner, and ``study`` is the
     study for which they read. ``records`` are all versions of the record. A provision that names one version applies to
     all. Otherwise, a correction would escape an exclusion. ``days`` are the earliest and latest possible day of the
-    record (``days_of``).
+    record (``day_range``).
 
-    ``aspects`` is everything that is known of the record. If given, the consents have to permit each aspect.
-    Provisions that name one of the ``wider_purposes`` match too. ``successors`` have taken over from ``member``.
-    Consents from up to ``asleep_until_ms`` were given before the practitioner changed hospital. The grants of
-    ``excluded_delegates`` permit nothing, because the record is hidden from them.
+    ``aspects`` is everything that is known of the record. If given, the consents have to permit each aspect. Provisions
+    that name one of the ``wider_purposes`` match too. ``successors`` have taken over from ``member``. Consents from up
+    to ``asleep_until_ms`` were given before the practitioner changed hospital. The grants of ``excluded_delegates``
+    permit nothing, because the record is hidden from them.
     """
 
     practitioner: bytes | None
@@ -403,7 +403,7 @@ def difference(provision: Provision, request: Request) -> str:
     Empty if all match.
 
     The ledger at most knows the year of a record. With only the year, a permit matches if the day is possible, and a
-    denial only if the day is certain. ``Request.aspects`` use everything that is known, and are strict.
+    denial only if the day is certain. ``PolicyRequest.aspects`` use everything that is known, and are strict.
     """
     if differs := _differs_for_all(provision, request):
         return differs
@@ -477,7 +477,7 @@ def explain(decision: Decision, consents: Sequence[tuple[bytes, ConsentEntry]], 
         "excluded": "shuts it out, whatever is granted",
         "narrowed": "leaves it out of what that consent grants",
         "hidden": "would permit it, but the record is hidden from the delegate who granted it",
-        "spent": "would permit it, but its limits for this practitioner are spent",
+        "spent": "would permit it, but its limits for this practitioner are used up",
     }
     return f"{where}, {verbs[decision.reason]}: {_describe(_provision_at(entry.provision, decision.path))}"
 
@@ -490,7 +490,7 @@ def _why_uncovered(consents: Sequence[tuple[bytes, ConsentEntry]], request: Requ
         if not entry.is_exclusion and entry.ended_ms is None
     ]
     if not reasons:
-        return "no consent in force speaks of this asker"
+        return "no active consent applies to this requester"
     more = f"; and {len(reasons) - NAMED_MAX} more" if len(reasons) > NAMED_MAX else ""
     return "no consent covers it: " + "; ".join(reasons[:NAMED_MAX]) + more
 

@@ -199,7 +199,7 @@ def uncommission(call: Call, state: StateReader) -> Changes:
 
 
 REPORT_DAYS = 30
-"""A unit that was given out while its holder was cut off can be reported for this long."""
+"""A unit that was dispensed while its holder was offline can be reported for this long."""
 CLOCK_AHEAD_S = 300
 UNDO_DAYS = 10
 """Pharmacies in the European Union may undo either for this long (Delegated Regulation (EU) 2016/161, article 13)."""
@@ -226,9 +226,9 @@ def dispense(call: Call, state: StateReader) -> Changes:
 
 @rule(DispenseLate)
 def dispense_late(call: Call, state: StateReader) -> Changes:
-    """Note a unit that was given out earlier. A recall or a quarantine does not stop this: the patient has the unit.
+    """Record a unit that was dispensed earlier. A recall or quarantine does not stop this: the patient has the unit.
 
-    Attack: a holder sells recalled units, and claims that it was cut off. So the lot's trail shows each such report.
+    Attack: a holder sells recalled units, and claims that it was offline. So the lot's trail shows each such report.
     """
     arguments: DispenseLate = call.arguments
     if not call.time_s - REPORT_DAYS * 86_400 <= arguments.given_s <= call.time_s + CLOCK_AHEAD_S:
@@ -312,7 +312,7 @@ def decommission(call: Call, state: StateReader) -> Changes:
 
 @rule(Undo)
 def undo(call: Call, state: StateReader) -> Changes:
-    """Return units to stock that never left the house. They need no quarantine."""
+    """Return units to stock that never left the premises. They need no quarantine."""
     arguments: Undo = call.arguments
     holder, draft, made = _signing_holders(call, state)[0], Overlay(state), derived_id(call.tx_id)
     known_series(state, arguments.series)
@@ -363,7 +363,8 @@ def _check_in_time(time_ms: int, call: Call) -> None:
 
 
 # --- Packing and shipping ---------------------------------------------------------------------------------------------
-# A shipment takes two signed steps. If it is not received in time, it belongs to its sender again. This needs no call.
+# A shipment takes two signed steps. If it is not received in time, it belongs to its sender again. This needs no
+# transaction.
 
 
 ACCEPTANCE_S_MAX = 60 * 24 * 3600
@@ -474,7 +475,7 @@ def receive(call: Call, state: StateReader) -> Changes:
 
 @rule(Split)
 def split(call: Call, state: StateReader) -> Changes:
-    """Take goods out of a shipment that is on its way. The rest stays on its way."""
+    """Take goods out of a shipment that is in transit. The rest stays in transit."""
     arguments: Split = call.arguments
     keys, draft, made = _signing_holders(call, state), Overlay(state), derived_id(call.tx_id)
     shipment = _known_holding(state, arguments.holding)
@@ -511,7 +512,7 @@ def _check_inside(goods: Goods, shipment: bytes, state: StateReader) -> None:
 
 
 # --- Quarantine -------------------------------------------------------------------------------------------------------
-# Units go into quarantine if somebody doubts them, or if two scans contradict each other. Somebody has to decide within
+# Units go into quarantine if they are suspect, or if two scans contradict each other. Somebody has to decide within
 # a day, the time that DSCSA gives for reporting illegitimate products (21 U.S.C. 360eee-1, (c)(4)(B)). Later, all views
 # show the quarantine as overdue.
 
@@ -545,7 +546,7 @@ def quarantine(call: Call, state: StateReader) -> Changes:
 
 
 def _is_party(shipment: HoldingEntry, keys: tuple[bytes, ...], call: Call) -> bool:
-    """Tell whether a holding is on its way from or to one of these keys. They are the first to learn of a loss."""
+    """Tell whether a holding is in transit from or to one of these keys. They are the first to learn of a loss."""
     transfer = shipment.on_its_way(call.time_ms)
     return transfer is not None and (transfer.receiver in keys or shipment.holder in keys)
 
@@ -553,7 +554,7 @@ def _is_party(shipment: HoldingEntry, keys: tuple[bytes, ...], call: Call) -> bo
 def _put_aside(
     draft: Overlay, series: bytes, runs: tuple[Run, ...], reason: Reason, member: str | None, call: Call, index: int = 0
 ) -> UnitsQuarantined:
-    """Open a quarantine as the ``index``-th thing that the call creates. None of the units may already be in one."""
+    """Open a quarantine as the ``index``-th thing that the transaction creates. No unit may already be in one."""
     made, before = derived_id(call.tx_id, index), known_series(draft, series)
     due_ms = call.time_ms + QUARANTINE_DUE_MS
     entry = QuarantineEntry(
@@ -697,7 +698,7 @@ def _contradict(before: Sighting | None, now: Sighting, since_ms: int | None, st
 
 
 RELATED_MAX = 64
-"""So many lots may come from one lot, directly or in steps. This bounds the work of a recall, and its outcome."""
+"""The most lots that may derive from one lot, directly or not. This bounds a recall's work and its outcome."""
 DIRECT_SOURCES_MAX = 256
 """Each correction of a source adds a source to a lot. This bounds the lot's entry."""
 
@@ -811,7 +812,7 @@ def _pass_recall_on(draft: Overlay, source: LotEntry, name: bytes, call: Call) -
 
 
 def _inherit_recall(draft: Overlay, name: bytes, call: Call) -> list[LotRecalled]:
-    """Give the gravest recall among a lot and its origins to the lot, and to all lots that were made from it.
+    """Give the most severe recall among a lot and its origins to the lot, and to all lots that were made from it.
 
     Raises:
         ContractError: the lot comes from too many lots.
@@ -830,7 +831,7 @@ def _check_maker_of_lot(lot: LotEntry, member: str, state: StateReader) -> None:
 def _connect(
     draft: Overlay, member: str, sources: Iterable[bytes], name: bytes, products: Iterable[bytes], before: StateReader
 ) -> None:
-    """Note that a lot of ``member`` was made from ``sources``, and ``products`` from it.
+    """Record that a lot of ``member`` was made from ``sources``, and ``products`` from it.
 
     Raises:
         ContractError: too many lots would be connected.
@@ -992,7 +993,7 @@ def check_held(state: StateReader, entry: HoldingEntry, keys: tuple[bytes, ...],
     """Check that one of these keys holds a holding now.
 
     Raises:
-        ContractError: another key holds it, or it is on its way to one. The refusal names the transaction that caused
+        ContractError: another key holds it, or it is in transit to one. The refusal names the transaction that caused
             this.
     """
     outer = outermost(state, entry)
@@ -1042,8 +1043,8 @@ def take(draft: Overlay, goods: Goods, keys: tuple[bytes, ...], call: Call, made
         transaction=call.tx_id,
         since_ms=call.time_ms,
     )
-    # The new holding exists while it is being filled. So if a call names something twice, the second one is found in a
-    # closed container.
+    # The new holding exists while it is being filled. So if a transaction names something twice, the second one is
+    # found in a closed container.
     draft.apply(HOLDINGS.put(filled, made))
     for part in goods.parts:
         take_part(draft, part, keys, call)

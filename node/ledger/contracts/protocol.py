@@ -1,4 +1,4 @@
-"""Reads the current protocol version and the next upgrade from the state, so that every node gets the same answer."""
+"""Reads the current protocol version and the next upgrade from the state, so that every node gets the same result."""
 
 from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.members import AssignPrefix, Upgrade, upgrade_of
@@ -11,7 +11,7 @@ from node.ledger.contracts.treatment import all_treating
 class ProtocolEntry(Entry, frozen=True):
     """The version in force from version 1 on, and the height of the newest block.
 
-    Each block writes its height here. A program that only knows version 0 does not do this. So it computes another
+    Each block writes its height here. A release that only knows version 0 does not do this. So it computes another
     state for every such block, and stops at whichever block it reaches first.
     """
 
@@ -43,7 +43,7 @@ def version_at(state: StateReader, time_ms: int) -> int:
 
 
 def header_version(state: StateReader, time_ms: int) -> int:
-    """Return what the header of such a block states. Verifiers reject a header above the version that they know.
+    """Return the version that the next block's header states. Verifiers reject a version that they do not know.
 
     So only the first block of a version above ``FORM`` states it: the fence. It is empty, so no receipt shows it. An
     older node must pass it, and stops there. Without it, a node that catches up would only find another result.
@@ -75,7 +75,7 @@ def _is_in_time(upgrade: Upgrade, state: StateReader) -> bool:
 
 
 def begin_block(state: StateReader, version: int, height: int) -> Writes:
-    """Return what a block writes before its first call: from version 1 on, its protocol version."""
+    """Return what a block writes before its first transaction: from version 1 on, its protocol version."""
     if version == 0:
         return {}
     writes = PROTOCOL.put(ProtocolEntry(version, height))

@@ -118,14 +118,14 @@ HOLDERS_MAX = 16
 def _check_to_register(transaction: Transaction, state: StateReader, _: int) -> ConsentCheck | None:
     did, payer = transaction.arguments.patient, transaction.body.payer
     patient = PEOPLE.get(state, did)
-    # The sponsor may add to a patient's file without a consent.
+    # The sponsor may add to a patient's chart without a consent.
     if patient is None or acts_for(payer, patient.member, state):
         return None
     return ConsentCheck(patient=did, practitioner=None, member=payer)
 
 
 class _Description(msgspec.Struct, frozen=True, kw_only=True):
-    """The description of a new record, from any form of the call."""
+    """The description of a new record, from any form of the transaction."""
 
     kinds: Kinds
     tags: tuple[bytes, ...]
@@ -149,7 +149,7 @@ def register(call: Call, state: StateReader) -> Changes:
     """Register a record of a patient, as its custodian.
 
     The patient's sponsor may do this. Another member needs a consent for the action ``correct`` and the purpose
-    treatment. In FHIR, ``correct`` includes adding to a file.
+    treatment. In FHIR, ``correct`` includes adding to a chart.
     """
     arguments: RegisterRecord | RegisterRecordOfKinds = call.arguments
     acting_member(call, state, position=0, count=1)
@@ -163,9 +163,9 @@ def register(call: Call, state: StateReader) -> Changes:
 
 
 def records_at_once(state: StateReader, patient: bytes, member: str, *, call: Call | None = None) -> int:
-    """Return how many records of a patient a member may register in one call.
+    """Return how many records of a patient a member may register in one transaction.
 
-    ``call`` is given while it is being executed.
+    Pass ``call`` while executing the transaction.
 
     For members other than the sponsor, the patient's consents decide about each record.
     """
@@ -286,7 +286,7 @@ def hold(call: Call, state: StateReader) -> Changes:
 
 @rule(ReleaseLabels)
 def release_labels(call: Call, state: StateReader) -> Changes:
-    """Note that a patient's hospital, an earlier one, or a custodian gives a member a key of the patient's labels."""
+    """Record that a patient's hospital, an earlier one, or a custodian gives a member the patient's label key."""
     arguments: ReleaseLabels = call.arguments
     acting_member(call, state, position=0, count=1)
     patient = known_patient(state, arguments.patient)
@@ -307,7 +307,7 @@ def must_give_back(
     *,
     known: RecordFacts | None = None,
 ) -> bool:
-    """Tell whether a member has a copy that the patient has taken back, or no longer permits. Holders ask this.
+    """Tell a record holder whether it has a copy that the patient has taken back, or no longer permits.
 
     Before version 3 a member cannot confirm that it destroyed a copy, so it keeps it. The original always stays.
     """
@@ -378,7 +378,7 @@ def _check_not_erased(state: StateReader, record: bytes, entry: RecordEntry) -> 
 
 
 def _stated(call: Call) -> _Description:
-    """Return the description of a new record in a call.
+    """Return the description of a new record in a transaction.
 
     Raises:
         ContractError: a category is unknown, or a year is impossible.
@@ -398,7 +398,7 @@ def _stated(call: Call) -> _Description:
 def _stated_kinds(
     said: RegisterRecordOfKinds | AmendRecordOfKinds | NewRecord, call: Call, where: str = ""
 ) -> _Description:
-    """Return the same for a call that states kinds. ``where`` is the beginning of the argument names."""
+    """Return the description of a new record that states its kinds. ``where`` is the prefix of the argument names."""
     kinds = said.kinds
     categories = {f"{where}kinds.categories[{place}]": category for place, category in enumerate(kinds.categories)}
     years = {f"{where}kinds.first_year": kinds.first_year, f"{where}kinds.last_year": kinds.last_year}
@@ -422,7 +422,7 @@ def _check_stated(categories: dict[str, str], years: dict[str, int], call: Call)
 
 
 def _added(call: Call, state: StateReader, did: bytes, stated: _Description, record: bytes) -> Writes:
-    """Return the writes that make the call's member the custodian of a new record of a patient."""
+    """Return the writes that make the transaction's member the custodian of a new record of a patient."""
     patient = PEOPLE.get(state, did)
     assert isinstance(patient, Patient), "only patients have records"
     entry = RecordEntry(
@@ -453,7 +453,7 @@ def _added(call: Call, state: StateReader, did: bytes, stated: _Description, rec
 
 
 class CorrectionEntry(Entry, frozen=True, kw_only=True):
-    """The newest request to correct a record: the delegate, if one asked, the time, the call, and the refusal."""
+    """The newest request to correct a record: the delegate, if any, the time, the transaction, and the refusal."""
 
     delegate: bytes | None
     time_ms: int
@@ -485,7 +485,7 @@ def correction_of(state: StateReader, record: bytes) -> bytes | None:
 
 
 def is_pending(state: StateReader, record: bytes, entry: CorrectionEntry) -> bool:
-    """Tell whether a request still waits for the custodian's answer."""
+    """Tell whether a correction request still waits for the custodian's answer."""
     return entry.refusal is None and correction_of(state, record) is None
 
 
@@ -564,7 +564,7 @@ def clinician_of(state: StateReader, member: str, signing_key: bytes, time_s: in
 
 @rule(ReleaseRecord)
 def release(call: Call, state: StateReader) -> Changes:
-    """Note that a clinician of the custodian released a record to its patient: the custodian's service key signs."""
+    """Record that a clinician of the custodian released a record to its patient. The custodian's service key signs."""
     arguments: ReleaseRecord = call.arguments
     record = custodians_record(call, state, arguments.record)
     if RELEASES.get(state, arguments.record) is not None:
@@ -654,7 +654,7 @@ def destroyed(call: Call, state: StateReader) -> Changes:
     record, holders = _held(state, arguments.record)
     own = _answering_for(call, holders, state)
     due = [member for member in own if is_owed(state, arguments.record, member)]
-    # After a merger, a member may owe one copy, and keep the original or another copy.
+    # After a merger, a member may have to erase one copy, and keep the original or another copy.
     answering = due if due and holders.requested_ms is None else own
     if holders.requested_ms is None and (call.version < 3 or record.custodian in answering):
         raise ContractError("record.not_to_erase", "record")
@@ -680,7 +680,8 @@ def retained(call: Call, state: StateReader) -> Changes:
     record, holders = _held(state, arguments.record)
     own = _answering_for(call, holders, state)
     if arguments.basis == "legal-claims" and call.payer not in own:
-        # A claim lets the holder's own people read. A successor gets this right by its own call, never by the merger.
+        # A claim lets the holder's own people read. A successor gets this right by its own transaction, never by the
+        # merger.
         others = tuple(holder for holder in holders.holders if holder.member != call.payer)
         holders, own = replace(holders, holders=(*others, Holder(call.payer))), [*own, call.payer]
     kept = [Holder(member, arguments.basis, arguments.until_s, None, call.tx_id) for member in own]

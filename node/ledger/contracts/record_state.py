@@ -78,7 +78,7 @@ def kinds_of(category: str, tags: tuple[bytes, ...], year: int) -> Kinds:
 
 
 def load_kinds(state: StateReader, record_id: bytes, record: RecordEntry) -> Kinds:
-    """Return what was stated of a record, without its corrections."""
+    """Return the categories, labels and years with which a record was registered, without its corrections."""
     return KINDS.get(state, record_id) or kinds_of(record.category, record.tags, record.year)
 
 
@@ -164,7 +164,7 @@ def load_holders(state: StateReader, record: bytes, entry: RecordEntry) -> Holde
 
 
 def known_record(state: StateReader, record: bytes) -> RecordEntry:
-    """Return the record that a call names in its argument ``record``.
+    """Return the record that a transaction names in its argument ``record``.
 
     Raises:
         ContractError: there is none.
@@ -176,7 +176,7 @@ def known_record(state: StateReader, record: bytes) -> RecordEntry:
 
 
 def custodians_record(call: Call, state: StateReader, record: bytes) -> RecordEntry:
-    """Return the record of a call, if only its custodian's service key has signed the call."""
+    """Return the record of a transaction, if only its custodian's service key has signed the transaction."""
     acting_member(call, state, position=0, count=1)
     entry = known_record(state, record)
     if not acts_for(call.payer, entry.custodian, state):
@@ -185,7 +185,7 @@ def custodians_record(call: Call, state: StateReader, record: bytes) -> RecordEn
 
 
 def own_holders(state: StateReader, holders: HoldersEntry, member: str) -> tuple[Holder, ...]:
-    """Return the holders for which a member answers: itself, and those whose work it does."""
+    """Return the record holders for which a member is responsible: itself, and its predecessors."""
     return tuple(holder for holder in holders.holders if acts_for(member, holder.member, state))
 
 
@@ -250,7 +250,7 @@ def _is_kept(holder: Holder) -> bool:
 
 
 def load_erasure_place(state: StateReader, number: int, member: str) -> bytes:
-    """Return the record with this number among those that a member still has to erase."""
+    """Return the record at this index among those that a member still has to erase."""
     record = ERASURE_PLACES.get(state, number, member)
     assert record is not None, "the list has as many entries as the count says"
     return record
@@ -274,7 +274,7 @@ def owed(state: StateReader, record: bytes, member: str) -> Writes:
 def settled(state: StateReader, record: bytes, member: str) -> Writes:
     """Return the writes that remove a record from those that a member has to erase.
 
-    The last record in the list takes its number.
+    The last record in the list takes its index.
     """
     number = ERASURE_NUMBERS.get(state, record, member)
     assert number is not None, "each holder lists the requested erasures"

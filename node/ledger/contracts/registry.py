@@ -1,4 +1,4 @@
-"""The table with the rule of every call, by method."""
+"""The table with the rule of every transaction method."""
 
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.transaction import METHODS, Transaction
@@ -19,19 +19,19 @@ from node.ledger.contracts import (  # noqa: F401 - they declare the rules
 from node.ledger.contracts.rule import DECLARED, Call, Changes, Rule
 
 RULES: dict[str, Rule] = DECLARED
-assert RULES.keys() == METHODS.keys(), f"calls without a rule: {sorted(METHODS.keys() - RULES.keys())}"
+assert RULES.keys() == METHODS.keys(), f"methods without a rule: {sorted(METHODS.keys() - RULES.keys())}"
 
 
 def execute(call: Call, state: StateReader) -> Changes:
-    """Apply the rule of a call, and return its changes. The given state does not change.
+    """Apply the rule of a transaction, and return its changes. The given state does not change.
 
     Raises:
-        ContractError: the rule refuses the call.
+        ContractError: the rule refuses the transaction.
     """
     return RULES[call.method].execute(call, state)
 
 
 def is_emergency(transaction: Transaction, state: StateReader) -> bool:
-    """Tell whether a call opens an emergency, agrees to one, or requests or serves a record in one."""
+    """Tell whether a transaction opens an emergency, agrees to one, or requests or serves a record in one."""
     in_emergency = RULES[transaction.method.name].in_emergency
     return in_emergency is not None and in_emergency(transaction.arguments, state)

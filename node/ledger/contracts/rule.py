@@ -1,4 +1,4 @@
-"""What a rule is: its input, its result, how it refuses a call, and how ``@rule`` declares it."""
+"""What a rule is: its input, its result, how it refuses a transaction, and how ``@rule`` declares it."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,9 +14,10 @@ from caretrace.protocol.transaction import Transaction, derived_id
 
 
 class Call(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """A call with verified signatures and a verified payer. ``time_ms`` and ``version`` belong to the block.
+    """A rule's input: a transaction with verified signatures and payer, and the facts of its block.
 
-    ``validators`` is the set that decides this block. Changes made by this block are in the state.
+    Rules name this parameter ``call``. ``time_ms`` and ``version`` belong to the block. ``validators`` is the set that
+    decides this block. Changes made by this block are in the state.
     """
 
     tx_id: bytes
@@ -38,16 +39,16 @@ class Call(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class Changes(msgspec.Struct, frozen=True, gc=False):
-    """The result of a call: values by key (None removes an entry), and events for the trail."""
+    """The result of a transaction: values by key (None removes an entry), and events for the trail."""
 
     writes: Writes
     events: tuple[Event, ...]
 
 
 class ContractError(Exception):
-    """A rule refuses the call. The ledger stores the refusal as the call's outcome.
+    """A rule refuses the transaction. The ledger stores the refusal as the transaction's outcome.
 
-    A rule gives facts, never a text: ``ContractError("team.too_many", "team", most=8)``. Programs write the text from
+    A rule gives facts, never a text: ``ContractError("team.too_many", "team", most=8)``. Clients format the text from
     ``caretrace.protocol.refusals`` when they show the refusal.
 
     Attributes:
@@ -58,7 +59,7 @@ class ContractError(Exception):
     """
 
     def __init__(self, code: str, field: str = "", *, events: tuple[Event, ...] = (), **data: Datum) -> None:
-        """Refuse the call; ``data`` are the facts that the text of this code needs."""
+        """Refuse the transaction; ``data`` are the facts that the text of this code needs."""
         super().__init__(" ".join(filter(None, (code, field, *(f"{name}={value!r}" for name, value in data.items())))))
         self.code = code
         self.field = field
@@ -89,7 +90,7 @@ Execute = Callable[[Call, StateReader], Changes]
 
 
 class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Says whose consents decide about a call, and for whom: a practitioner or a member, perhaps for a study."""
+    """Whose consents decide about a transaction, and for whom: a practitioner or a member, perhaps for a study."""
 
     patient: bytes
     practitioner: bytes | None
@@ -105,20 +106,20 @@ InEmergency = Callable[[Any, StateReader], bool]
 
 
 class Rule(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """The rule of a call, and the facts that are needed to choose a block's transactions.
+    """The rule of a transaction, and the facts that are needed to choose a block's transactions.
 
     Attributes:
-        execute: decides a call and returns what it changes.
-        registers_signer: the call registers its first signer, who can make no other call earlier.
-        makes: returns the id of the thing that a call creates, if an urgent call may need it.
-        lacks: returns the id of the thing that an urgent call is about, if the state does not have it. The call waits
-            while a pending call would create it.
-        checks_consents: returns whose consents decide the call at a block time; None if nobody's. A block limits how
-            many provisions are read for the calls of one member.
-        patient_asked_about: returns the patient whose records the call requests, if the state knows them. The number of
-            refusals for one patient is limited.
-        in_emergency: tells whether such a call opens or names an emergency. These refusals are counted separately.
-        reads: returns the number of records in the call, if there can be several. Limits count each of them.
+        execute: decides a transaction and returns what it changes.
+        registers_signer: the transaction registers its first signer, who can sign no earlier one.
+        makes: returns the id of the object that a transaction creates, if an urgent one may need it.
+        lacks: returns the id of the object that an urgent transaction is about, if the state does not have it. The
+            transaction waits while a pending one would create it.
+        checks_consents: returns whose consents decide the transaction at a block time; None if nobody's. A block limits
+            how many provisions are read for the transactions of one member.
+        patient_asked_about: returns the patient whose records the transaction requests, if the state knows them. The
+            number of refusals for one patient is limited.
+        in_emergency: tells whether it opens or names an emergency. These refusals are counted separately.
+        reads: returns the number of its records, if there can be several. Limits count each of them.
     """
 
     execute: Execute
@@ -146,7 +147,7 @@ def rule(
     in_emergency: InEmergency | None = None,
     reads: Callable[[Any], int] | None = None,
 ) -> Callable[[Execute], Execute]:
-    """Declare the rule for a call with these arguments. The other parameters are the attributes of ``Rule``."""
+    """Declare the rule for a transaction with these arguments. The other parameters are those of ``ContractRule``."""
 
     def declare(execute: Execute) -> Execute:
         name = METHODS[arguments].name
@@ -167,13 +168,13 @@ def rule(
 
 
 def reads_of(transaction: Transaction) -> int:
-    """Return how many records a call is about."""
+    """Return how many records a transaction is about."""
     reads = DECLARED[transaction.method.name].reads
     return 1 if reads is None else reads(transaction.arguments)
 
 
 def missing(table: Table[Any, Any, bytes], id_of: Callable[[Any], bytes | None]) -> Lacks:
-    """Return ``lacks`` for a call that is about one entry of a table. ``id_of`` finds its id in the arguments."""
+    """Return a ``lacks`` function for a transaction about one table entry, whose id ``id_of`` finds in the payload."""
 
     def lacks(arguments: Any, state: StateReader) -> bytes | None:
         needed = id_of(arguments)

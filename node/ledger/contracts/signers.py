@@ -1,4 +1,4 @@
-"""Who signs a call, and for whom they may act. Every rule asks here first."""
+"""Who signs a transaction, and for whom they may act. Every rule checks this first."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -25,7 +25,7 @@ from node.ledger.contracts.rule import Call, ContractError
 
 
 def acting_member(call: Call, state: StateReader, *, position: int, count: int) -> MemberEntry:
-    """Return the member that makes this call: its payer. The payer's service key must be the signer at ``position``.
+    """Return the member that pays for this transaction. Its service key must be the signer at ``position``.
 
     Raises:
         ContractError: another number of signers than ``count``, another key, or a member that has been removed.
@@ -38,7 +38,7 @@ def acting_member(call: Call, state: StateReader, *, position: int, count: int) 
 
 
 def acting_organisation(call: Call, state: StateReader) -> MemberEntry:
-    """Return the member that makes this call: its payer. Only the payer's officers must have signed.
+    """Return the member that pays for this transaction. Only its officers must have signed.
 
     Raises:
         ContractError: another number of signers, another key, or a member that has been removed.
@@ -51,17 +51,17 @@ def acting_organisation(call: Call, state: StateReader) -> MemberEntry:
 
 
 def is_removed(member: str, state: StateReader) -> bool:
-    """Tell whether a member has left the network, and nobody does its work. People and records may still name it."""
+    """Tell whether a member has left the network without a successor. People and records may still name it."""
     return acting_name(member, state) is None
 
 
 def acting_names(members: Iterable[str], state: StateReader) -> tuple[str, ...]:
-    """Return the current members that do the work of these members, each once, in the same order."""
+    """Return the current members that act for these members (themselves or successors), each once, in order."""
     return tuple(dict.fromkeys(filter(None, [acting_name(member, state) for member in members])))
 
 
 def acting_name(member: str, state: StateReader) -> str | None:
-    """Return the current member that does a member's work: itself or its successor; None if there is none."""
+    """Return the current member that acts for a member: itself or its successor; None if there is none."""
     if load_member(state, member).roles:
         return member
     successor = present_name(member, state)
@@ -75,7 +75,7 @@ def _present(member: MemberEntry) -> MemberEntry:
 
 
 def _require_signers(call: Call, count: int) -> None:
-    """Refuse a call with more or fewer signatures than it requires."""
+    """Refuse a transaction with more or fewer signatures than it requires."""
     if len(call.signers) != count:
         raise ContractError("signers.count", "signers", takes=count, given=len(call.signers))
 
@@ -84,7 +84,7 @@ def signing_person(call: Call, state: StateReader, *, count: int = 1) -> tuple[b
     """Return the DID and the person who signed first, of ``count`` signers.
 
     Raises:
-        ContractError: nobody is registered under the key, it has been replaced, or the call lacks a login.
+        ContractError: nobody is registered under the key, it has been replaced, or the transaction lacks a login.
     """
     _require_signers(call, count)
     did, person = person_behind(call.signers[0], state)
@@ -138,7 +138,7 @@ def signing_practitioner(call: Call, state: StateReader) -> tuple[bytes, Practit
 
 
 def known_patient(state: StateReader, did: bytes) -> Patient:
-    """Return the patient whom a call names in its argument ``patient``.
+    """Return the patient whom a transaction names in its argument ``patient``.
 
     Raises:
         ContractError: no patient has this DID.
@@ -169,7 +169,7 @@ def validity(person: Practitioner, time_s: int, state: StateReader) -> str:
 
 
 class SpeakerEntry(Entry, frozen=True):
-    """The person of a key that has replaced the key ``previous``."""
+    """The owner of a signing key that has replaced the key ``previous``."""
 
     person: bytes
     previous: bytes
@@ -210,11 +210,12 @@ def load_signing_keys(state: StateReader, did: bytes) -> list[bytes]:
 
 
 # --- Keys that a hospital keeps ---------------------------------------------------------------------------------------
-# The first enrolment states whether the hospital keeps the key, and this never changes. So it is certain for every call
-# of the practitioner.
+# The first enrolment states whether the hospital keeps the key, and this never changes. So it is certain for every
+# transaction of the practitioner.
 #
-# Attack: a hospital signs with a key that it keeps, and nobody has logged in. So such a key signs only calls that name
-# a login, which the hospital must be able to show, and its owner neither acts for patients nor recovers their keys.
+# Attack: a hospital signs with a key that it keeps, and nobody has logged in. So such a key signs only transactions
+# that name a login, which the hospital must be able to show, and its owner neither acts for patients nor recovers their
+# keys.
 
 
 KEPT_KEYS = Table(
@@ -233,7 +234,7 @@ def is_unclaimed(state: StateReader, did: bytes) -> bool:
 
 
 def check_login(call: Call, state: StateReader, did: bytes) -> None:
-    """Check that a person's call names a login if, and only if, the hospital keeps the signer's key.
+    """Check that a person's transaction names a login if, and only if, the hospital keeps the signer's key.
 
     Raises:
         ContractError: it lacks one, has one that it should not have, or the signer is an unclaimed patient.
@@ -314,7 +315,7 @@ class DelegationEntry(Entry, frozen=True, kw_only=True):
 
 
 class Acting(NamedTuple):
-    """The patient of a call, and the delegate who signed it; None if the patient signed."""
+    """The patient of a transaction, and the delegate who signed it; None if the patient signed."""
 
     did: bytes
     patient: Patient
@@ -365,9 +366,9 @@ def is_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
 
 
 def is_asleep(state: StateReader, patient: bytes, delegate: bytes, entry: DelegationEntry) -> bool:
-    """Tell whether a delegation waits for the patient's yes, because the delegate has changed hospital.
+    """Tell whether a delegation is suspended until the patient agrees, because the delegate changed hospital.
 
-    A guardian's does not, because the patient may be unable to answer.
+    A guardian's is not, because the patient may be unable to answer.
     """
     return entry.time_ms <= asleep_until_ms(state, patient, delegate) and not is_guardian(state, patient, delegate)
 
@@ -378,7 +379,7 @@ def reads_as_patient(state: StateReader, patient: bytes, did: bytes, time_s: int
 
 
 def acting_patient(call: Call, state: StateReader, patient: bytes | None, scope: str, *, count: int = 1) -> Acting:
-    """Return the patient for whom this call acts: the signer, or the ``patient`` that a delegate names.
+    """Return the patient for whom this transaction acts: the signer, or the ``patient`` that a delegate names.
 
     Raises:
         ContractError: the signer is not a patient, or may not do this for the named one.
@@ -444,5 +445,5 @@ def pending_recoveries(entry: RecoveryEntry | None, time_ms: int) -> tuple[Recov
 
 
 def confirmed_recovery(cases: tuple[RecoveryCase, ...]) -> RecoveryCase | None:
-    """Return the case that enough people have confirmed, if there is one."""
+    """Return the recovery that enough people have confirmed, if there is one."""
     return next((case for case in cases if case.confirmed_ms is not None), None)

@@ -1,4 +1,7 @@
-"""The rules about research: studies, patients' research rules, and who takes part in a study."""
+"""The rules about research: studies, patients' research rules, and who takes part in a study.
+
+A *sealed* rule, withdrawal or result is encrypted, so the ledger stores it but cannot read it.
+"""
 
 from collections.abc import Iterator
 from typing import Literal
@@ -77,7 +80,7 @@ from node.ledger.contracts.signers import (
 
 
 class ParticipantEntry(Entry, frozen=True, kw_only=True):
-    """A patient's part in one version of a study (0: none yet), with the reason and its end."""
+    """A patient's participation in one version of a study (0: none yet), with the reason and its end."""
 
     version: int
     permission: str
@@ -99,7 +102,7 @@ class RuleEntry(Entry, frozen=True, kw_only=True):
 
 
 class OpenStudy(Entry, frozen=True):
-    """A line in the list of approved studies: the study and its last second."""
+    """An entry in the list of approved studies: the study and its last second."""
 
     study: bytes
     end_s: int
@@ -122,7 +125,7 @@ class Enrolling(Entry, frozen=True, kw_only=True):
 
 
 class ResultsEntry(Entry, frozen=True, kw_only=True):
-    """The last result that was returned to a participant: its digest, and its location, sealed to the patient."""
+    """The last result returned to a participant: its digest, and its location, encrypted for the patient."""
 
     digest: bytes
     pointer: bytes
@@ -175,14 +178,14 @@ class Count(Entry, frozen=True, kw_only=True):
 
 
 class Pull(Entry, frozen=True):
-    """The newest pull of a study's participants."""
+    """When a researcher last requested a study's participants or an export, and for which version."""
 
     version: int
     time_ms: int
 
 
 class SealedResults(Entry, frozen=True):
-    """A result for participants whom the ledger does not name: its digest, and its location, sealed to each."""
+    """A result for participants whom the ledger does not name: its digest, and its location, encrypted for each."""
 
     digest: bytes
     pointers: tuple[bytes, ...]
@@ -482,7 +485,7 @@ def return_results(call: Call, state: StateReader) -> Changes:
 
 @rule(ReturnSealedResults)
 def return_sealed_results(call: Call, state: StateReader) -> Changes:
-    """Return a result to participants without naming them. Each finds their pointer by trying to open all."""
+    """Return a result to participants without naming them. Each finds their pointer by trying to decrypt all."""
     arguments: ReturnSealedResults = call.arguments
     did, person = signing_practitioner(call, state)
     check_own(known_study(arguments.study, state), did)
@@ -493,7 +496,7 @@ def return_sealed_results(call: Call, state: StateReader) -> Changes:
 
 
 def known_study(study: bytes, state: StateReader) -> StudyEntry:
-    """Return a study, or refuse the call."""
+    """Return a study, or refuse the transaction."""
     entry = STUDIES.get(state, study)
     if entry is None:
         raise ContractError("study.not_found", "study")
@@ -501,7 +504,7 @@ def known_study(study: bytes, state: StateReader) -> StudyEntry:
 
 
 def check_own(study: StudyEntry, did: bytes) -> None:
-    """Refuse the call unless this is the study's researcher."""
+    """Refuse the transaction unless this is the study's researcher."""
     if study.researcher != did:
         raise ContractError("study.not_yours", "signers")
 
@@ -512,8 +515,8 @@ def _check_not_stopped(study: StudyEntry) -> None:
 
 
 # --- Research rules ---------------------------------------------------------------------------------------------------
-# A patient has at most one rule. With a public one, the same call also joins and leaves studies. The ledger cannot read
-# a sealed one, so tickets decide about its studies.
+# A patient has at most one rule. With a public one, the same transaction also joins and leaves studies. The ledger
+# cannot read a sealed one, so tickets decide about its studies.
 
 
 @rule(SetResearchRule)
@@ -590,7 +593,8 @@ def withdraw_sealed(call: Call, state: StateReader) -> Changes:
     if before.withdrawals >= WITHDRAWALS_MAX:
         raise ContractError("research.too_many_withdrawals", "choice", most=WITHDRAWALS_MAX)
     draft = Overlay(state)
-    # An older program may have set a public rule while this call was pending. That rule would ignore the withdrawal.
+    # An older release may have set a public rule while this transaction was pending. That rule would ignore the
+    # withdrawal.
     left = _end_public(draft, patient, call)
     entry = replace(before, revision=before.revision + 1, withdrawals=before.withdrawals + 1)
     draft.apply(SEALED_RULES.put(entry, patient))
@@ -850,12 +854,12 @@ def sealed_rules_by_member(state: StateReader) -> dict[str, int]:
 
 
 def _sealed_rule_count(state: StateReader, member: str) -> int:
-    """Return how many patients of a member, and of those whose work it does, have or had a sealed rule."""
+    """Return how many patients of a member, and of its predecessors, have or had a sealed rule."""
     return sum(SEALED_RULE_COUNTS.get(state, name).count for name in all_names(member, state))
 
 
 # --- Ethics boards ----------------------------------------------------------------------------------------------------
-# The members appoint a practitioner to this office by vote, for the whole network.
+# The members appoint a practitioner to this role by vote, for the whole network.
 
 
 BOARDS_MAX = 64

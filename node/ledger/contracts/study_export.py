@@ -1,8 +1,8 @@
-"""The rules about what a study gets: the list of its participants, and the lines of an export.
+"""The rules about what a study gets: the list of its participants, and exports with their audit trail entries.
 
-Programs of 0.5.0 must be able to prove a trail with such a line. So the line is a ``study.pull``, which has two more
-cases from version 4 on: the researcher asks for an export, and then each patient's hospital pulls one patient at a
-time. Before that, the hospital shows the patients' tickets by ``study.admit``, which is in no patient's trail.
+Release 0.5.0 must be able to verify an audit trail with such an entry. So the entry is a ``study.pull``, which has two
+more forms from version 4 on: the researcher requests an export, and then each patient's hospital pulls one patient at a
+time. Before that, the hospital shows the patients' tickets by ``study.admit``, which is in no patient's audit trail.
 """
 
 from msgspec.structs import replace
@@ -53,13 +53,13 @@ from node.ledger.contracts.study import (
 )
 
 REQUEST_VALID_MS = 3600 * 1000
-"""How long hospitals may write lines after the researcher has asked for an export."""
+"""How long hospitals may write audit trail entries after the researcher has asked for an export."""
 LINE_VALID_MS = 24 * 3600 * 1000
-"""How long custodians release a patient's views after the line."""
+"""How long custodians release a patient's de-identified records after the export's audit trail entry."""
 
 
 class ExportEntry(Entry, frozen=True, kw_only=True):
-    """A patient's place in a study's export list, and the version and time of their newest line (0: none yet)."""
+    """A patient's index in a study's export list, and the version and time of their newest export (0: none yet)."""
 
     place: int
     version: int
@@ -73,7 +73,10 @@ EXPORT_LENGTHS = Table(
 EXPORT_LIST = Table(Key("export-list").by_id("study").by_number("place"), bytes, "The DID at one place of that list")
 EXPORTS = Table(Key("export").by_id("study").by_id("patient"), ExportEntry, "A patient in a study's export list")
 EXPORTED_COUNTS = Table(
-    Key("exported").by_id("study").by_number("version"), int, "How many patients have a line of an export", default=0
+    Key("exported").by_id("study").by_number("version"),
+    int,
+    "How many patients have an export in their trail",
+    default=0,
 )
 
 
@@ -81,7 +84,8 @@ EXPORTED_COUNTS = Table(
 def pull(call: Call, state: StateReader) -> Changes:
     """Give a study's researcher a page of the current participants, unless there are too few to hide among.
 
-    The page has participants with public rules. After the call, hospitals tell the researcher those with sealed rules.
+    The page has participants with public rules. After the transaction, hospitals tell the researcher those with sealed
+    rules.
     """
     arguments: PullCohort = call.arguments
     payer = MEMBERS.get(state, call.payer)
@@ -205,11 +209,11 @@ def _joined_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: 
 
 
 # --- What custodians decide -------------------------------------------------------------------------------------------
-# These are no rules of the ledger.
+# These are not ledger rules.
 
 
 def line_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, since_ms: int) -> int:
-    """Return the time of a patient's line, if it is not older and the patient has taken part ever since; else 0."""
+    """Return when a patient's export was recorded; 0 if before ``since_ms``, or if they have not taken part since."""
     entry, joined_ms = EXPORTS.get(state, study_id, patient), _joined_ms(state, study_id, study, patient)
     if entry is None or joined_ms is None or entry.version != study.version:
         return 0

@@ -60,7 +60,7 @@ def others_treating(state: StateReader, member: str) -> tuple[str, ...]:
 
 
 def has_others_treating(state: StateReader, member: str) -> bool:
-    """Tell whether there is such a member, which could be the second hospital of an emergency."""
+    """Tell whether another member treats patients, and so could be the second hospital of an emergency."""
     member = present_name(member, state)
     return any(name != member and TREATING.get(state, name) for name in MEMBER_NAMES.get(state))
 
@@ -81,7 +81,7 @@ def set_treating(change: SetTreating, member: MemberEntry) -> Changes:
     return Changes(TREATING.put(change.treats, member.name), (event,))
 
 
-# --- Treatment as a ground --------------------------------------------------------------------------------------------
+# --- Treatment as a legal basis for reads -----------------------------------------------------------------------------
 # If the members have voted for it, a hospital's clinicians may read while it treats a patient. The policy sees a
 # treatment as one more grant. So every exclusion applies to it, at the ledger and at the holder.
 

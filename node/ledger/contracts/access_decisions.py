@@ -1,0 +1,520 @@
+"""The queries behind an access decision, shared by the ledger's rules, record holders and views.
+
+They find the consents that apply, check whether a permit is still valid, and find what is hidden from delegates.
+``policy`` evaluates the consents.
+"""
+
+from collections.abc import Sequence
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import marks_in
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.declaring import StateReader, Writes
+from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
+from node.ledger.contracts.consent import CARE_TEAMS, load_care_teams_with
+from node.ledger.contracts.emergency import CASES, EmergencyEntry, uncitable
+from node.ledger.contracts.entries import (
+    CONSENTS,
+    FOR_CARE_TEAM,
+    FOR_EVERYONE,
+    FOR_MEMBER,
+    FOR_PRACTITIONER,
+    FOR_STUDY,
+    PEOPLE,
+    RECORDS_READ,
+    STUDIES,
+    USES,
+    AccessEntry,
+    ActiveConsent,
+    ConsentEntry,
+    Practitioner,
+    RecordEntry,
+    asleep_until_ms,
+    present_name,
+    successors_of,
+)
+from node.ledger.contracts.policy import (
+    EMERGENCY,
+    OWN,
+    UNCOVERED,
+    UNDATED,
+    Decision,
+    RecordFacts,
+    Request,
+    days_of,
+    decide,
+    decide_as_holder,
+    decide_emergency,
+    for_treatment,
+)
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import (
+    claim_ends_s,
+    is_shut,
+    keeping_members,
+    load_aspects,
+    load_holders,
+    load_known,
+    load_versions,
+)
+from node.ledger.contracts.rule import Call
+from node.ledger.contracts.signers import (
+    DELEGATES,
+    reads_as_patient,
+    validity,
+)
+from node.ledger.contracts.study import is_admitted, is_open, takes_part, withdrawn_ms
+from node.ledger.contracts.treatment import as_grant, treatment_for_staff
+
+# --- The consents that apply ------------------------------------------------------------------------------------------
+# Each consent is in the list of the grantees that its root names. So a decision only reads a few exact keys, however
+# many consents a patient has. Each list has at most ``consents_per_grantee_max`` grants, and as many exclusions.
+
+
+PROVISIONS_PER_MEMBER_MAX = 10_000
+"""The most provisions that a block may read to decide about the transactions of one member's people."""
+
+
+def read_request(
+    state: StateReader,
+    did: bytes,
+    person: Practitioner,
+    record_id: bytes,
+    record: RecordEntry,
+    purpose: str,
+    time_s: int,
+    *,
+    action: str = "read",
+    study: bytes | None = None,
+) -> Request:
+    """Build the policy's request for a practitioner who wants to do something with a record."""
+    version = version_in_force(state)
+    asked = request_by(
+        state, did, person, record.patient, action=action, purpose=purpose, study=study, time_s=time_s, version=version
+    )
+    return _about(state, asked, record_id, record, version)
+
+
+def request_by(
+    state: StateReader,
+    did: bytes,
+    person: Practitioner,
+    patient: bytes,
+    *,
+    action: str,
+    purpose: str,
+    study: bytes | None,
+    time_s: int,
+    version: int,
+) -> Request:
+    """Build the part of a request that does not depend on a record."""
+    teams, role = load_care_teams_with(state, patient, did), f"{person.member}/{person.role}"
+    asked = Request(
+        practitioner=did,
+        member=person.member,
+        role=role,
+        action=action,
+        purpose=purpose,
+        records=(),
+        category="",
+        tags=(),
+        days=UNDATED,
+        time_s=time_s,
+        care_teams=teams,
+        study=study,
+    )
+    if version < 3:
+        return asked
+    successors, asleep_ms = successors_of(person.member, state), asleep_until_ms(state, patient, did)
+    return replace(asked, successors=successors, asleep_until_ms=asleep_ms) if successors or asleep_ms else asked
+
+
+def about_record(state: StateReader, asked: Request, record_id: bytes, record: RecordEntry) -> Request:
+    """Add the facts about a record to a request.
+
+    From protocol version 1 on, these are all facts that the ledger has.
+    """
+    return _about(state, asked, record_id, record, version_in_force(state))
+
+
+def _about(state: StateReader, asked: Request, record_id: bytes, record: RecordEntry, version: int) -> Request:
+    versions = load_versions(state, record_id)
+    asked = replace(
+        asked,
+        records=versions,
+        category=record.category,
+        tags=record.tags,
+        days=days_of(record.year),
+        aspects=load_aspects(state, versions, record_id, record) if version else asked.aspects,
+    )
+    if version >= 4 and (delegates := DELEGATES.get(state, record.patient)):
+        exclusions = {each: exclusions_naming(state, record.patient, each, asked.time_s) for each in delegates}
+        return _with_excluded_delegates(asked, exclusions, None)
+    return asked
+
+
+def standing_consents(state: StateReader, patient: bytes, asked: Request) -> list[tuple[bytes, ConsentEntry]]:
+    """Return the patient's consents and exclusions that name the requester in any way, or everybody.
+
+    A treatment at a practitioner's hospital comes last.
+    """
+    found: dict[bytes, ConsentEntry] = {}
+    lines = _lines(state, patient, asked.practitioner, asked.member, asked.care_teams, asked.study, asked.successors)
+    for line in lines:
+        if line.consent not in found:
+            entry = CONSENTS.get(state, line.consent)
+            assert entry is not None, "every entry of the index exists"
+            if asked.successors:
+                entry = replace(entry, provision=_binding(entry.provision, asked, is_exclusion=entry.is_exclusion))
+            found[line.consent] = entry
+    is_person = asked.practitioner is not None and asked.study is None
+    if is_person and (treatment := treatment_for_staff(state, patient, asked.member, asked.time_s)):
+        found[BY_TREATMENT] = as_grant(patient, asked.member, treatment)
+    return list(found.items())
+
+
+def _binding(provision: Provision, asked: Request, *, is_exclusion: bool = False) -> Provision:
+    """Return a provision whose denials of a successor also name the requester's old hospital. It never permits more.
+
+    In a grant, a denial with exceptions stays as it is, because an exception could outrank another denial.
+    """
+    below = tuple(_binding(child, asked) for child in provision.provisions)
+    if provision.effect == "deny" and (is_exclusion or not below):
+        role = asked.role.partition("/")[2]
+        if any(name in provision.members or f"{name}/{role}" in provision.roles for name in asked.successors):
+            provision = replace(provision, members=(*provision.members, asked.member))
+    return replace(provision, provisions=below)
+
+
+def standing_provision_count(
+    state: StateReader,
+    patient: bytes,
+    practitioner: bytes | None,
+    member: str,
+    study: bytes | None = None,
+    *,
+    version: int = 3,
+) -> int:
+    """Return the number of provisions in the consents that ``applicable_consents`` returns, without reading them."""
+    teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
+    successors = successors_of(member, state) if version >= 3 else ()
+    lines = _lines(state, patient, practitioner, member, teams, study, successors)
+    count = sum([line.provision_count for line in lines])
+    if version >= 4 and (more := sum([line.provision_count for line in _delegates_lines(state, patient)])):
+        # Attack: a delegate excludes the others at such length that no block has room for the patient's physician.
+        return max(count, min(count + more, PROVISIONS_PER_MEMBER_MAX))
+    return count
+
+
+def decided_at_once(
+    state: StateReader,
+    patient: bytes,
+    practitioner: bytes | None,
+    member: str,
+    study: bytes | None = None,
+    *,
+    call: Call | None = None,
+) -> int:
+    """Return the most records that one transaction may name, given the size of the consents that apply.
+
+    Pass ``call`` while executing the transaction.
+
+    Attack: a block contains a very long consent, and then requests for many records. The quota for decisions uses the
+    state before the block, without that consent. So in the same block, a transaction can only name one record.
+    """
+    version = call.version if call else max(3, version_in_force(state))
+    count = standing_provision_count(state, patient, practitioner, member, study, version=version)
+    if call is not None and count and _is_new(state, patient, practitioner, member, study, call):
+        return 1
+    return PROVISIONS_PER_MEMBER_MAX // max(1, count)
+
+
+def _is_new(
+    state: StateReader, patient: bytes, practitioner: bytes | None, member: str, study: bytes | None, call: Call
+) -> bool:
+    """Tell whether the current block has added a consent, or changed a care team, that applies to this requester."""
+    teams = load_care_teams_with(state, patient, practitioner) if practitioner else ()
+    if any(known.time_ms == call.time_ms for team in teams if (known := CARE_TEAMS.get(state, team))):
+        return True
+    successors = successors_of(member, state) if call.version >= 3 else ()
+    lines = _lines(state, patient, practitioner, member, teams, study, successors)
+    consents = (line.consent for line in (*lines, *(_delegates_lines(state, patient) if call.version >= 4 else ())))
+    return any(entry.height == call.height for consent in consents if (entry := CONSENTS.get(state, consent)))
+
+
+def _lines(
+    state: StateReader,
+    patient: bytes,
+    practitioner: bytes | None,
+    member: str,
+    care_teams: tuple[bytes, ...],
+    study: bytes | None,
+    successors: tuple[str, ...],
+) -> tuple[ActiveConsent, ...]:
+    lines = FOR_PRACTITIONER.get(state, patient, practitioner) if practitioner else ()
+    lines += FOR_MEMBER.get(state, patient, member)
+    # A merger lets nobody new read: the successor's exclusions bind the staff that it took over, its grants do not.
+    for successor in successors:
+        lines += tuple(line for line in FOR_MEMBER.get(state, patient, successor) if line.is_exclusion)
+    lines += FOR_EVERYONE.get(state, patient)
+    for team in care_teams:
+        lines += FOR_CARE_TEAM.get(state, team)
+    return lines if study is None else lines + FOR_STUDY.get(state, patient, study)
+
+
+def _delegates_lines(state: StateReader, patient: bytes) -> list[ActiveConsent]:
+    lists = (FOR_PRACTITIONER.get(state, patient, delegate) for delegate in DELEGATES.get(state, patient))
+    return [line for lines in lists for line in lines if line.is_exclusion]
+
+
+def spent_consents(state: StateReader, consents: list[tuple[bytes, ConsentEntry]], asked: Request) -> tuple[bytes, ...]:
+    """Return the consents whose limits this practitioner has reached, with regard to this record."""
+    return tuple([consent for consent, entry in consents if _is_spent(state, consent, entry, asked)])
+
+
+def _is_spent(state: StateReader, consent: bytes, entry: ConsentEntry, asked: Request) -> bool:
+    assert asked.practitioner is not None, "only practitioners have limits"
+    if entry.uses is not None and USES.get(state, consent, asked.practitioner) >= entry.uses:
+        return True
+    if entry.records_max is None:
+        return False
+    records = RECORDS_READ.get(state, consent, asked.practitioner)
+    return asked.records[0] not in records and len(records) >= entry.records_max
+
+
+def spend(state: StateReader, consent: bytes | None, asked: Request) -> Writes:
+    """Return the writes that count a use of a consent, if the consent has limits."""
+    if consent is None or consent == BY_TREATMENT:
+        return {}
+    entry = CONSENTS.get(state, consent)
+    assert entry is not None, "the consent that decided exists"
+    assert asked.practitioner is not None, "only practitioners get permits by consent"
+    writes: Writes = {}
+    if entry.uses is not None:
+        uses = USES.get(state, consent, asked.practitioner)
+        writes |= USES.put(uses + 1, consent, asked.practitioner)
+    if entry.records_max is not None:
+        records = RECORDS_READ.get(state, consent, asked.practitioner)
+        # A correction counts as the same record.
+        if asked.records[0] not in records:
+            writes |= RECORDS_READ.put((*records, asked.records[0]), consent, asked.practitioner)
+    return writes
+
+
+# --- Whether a permit is still valid ----------------------------------------------------------------------------------
+# The ledger's rules check this at each step. A record's holder checks it before it releases a key, and can be stricter.
+
+
+def releasing_members(state: StateReader, access: AccessEntry, record: RecordEntry) -> tuple[str, ...]:
+    """Return the members that may serve a permit. For a legal claim, a hospital only serves its own copy."""
+    if access.consent == BY_CLAIM:
+        return (present_name(access.member, state),)
+    return keeping_members(state, access.record, load_holders(state, access.record, record))
+
+
+def why_withheld(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> str:
+    """Return the code of the reason why a permit is no longer valid at a time; empty if it is valid."""
+    if time_ms > access.until_ms:
+        return "access.permit_ended"
+    person = PEOPLE.get(state, access.requester)
+    assert person is not None, "a permit is for a person who is registered"
+    # Attack: a key was stolen and replaced, and the thief continues to read with open permits.
+    is_replaced = person.signing_key != access.signing_key
+    if is_replaced or (person.member != access.member and isinstance(person, Practitioner)):
+        return "identity.key_replaced" if is_replaced else "identity.moved"
+    if access.consent == BY_CLAIM and isinstance(person, Practitioner):
+        is_held = claim_ends_s(state, access.record, person, access.purpose, time_ms // 1000) is not None
+        return validity(person, time_ms // 1000, state) or ("" if is_held else "consent.denied")
+    if is_shut(load_holders(state, access.record, record), is_own=_is_for_patient(access)):
+        return "record.erased"
+    if _is_for_patient(access):
+        is_own = reads_as_patient(state, record.patient, access.requester, time_ms // 1000)
+        return "" if is_own else "delegation.not_given"
+    assert isinstance(person, Practitioner), "only practitioners read for others"
+    invalid = validity(person, time_ms // 1000, state)
+    if invalid:
+        return invalid
+    asked = _request_of(state, access, record, time_ms)
+    if access.study is not None:
+        return decide_for_study(state, record.patient, asked, access)[0]
+    others = standing_consents(state, record.patient, asked)
+    if access.case is not None:
+        case = case_of(state, access.case)
+        if code := uncitable(case, asked, record.patient, {record.category}, time_ms):
+            return code
+        if not asked.categories <= set(case.categories):
+            return "consent.denied"
+        return decide_emergency(others, asked).code.replace("ok", "")
+    if access.consent == BY_TREATMENT:
+        return decide(for_treatment(others, asked), asked).code.replace("ok", "")
+    assert access.consent is not None, "without a consent only patients read, or for a study or in an emergency"
+    consent = CONSENTS.get(state, access.consent)
+    assert consent is not None, "a consent stays, also when it has been ended"
+    # For the ledger only the grant behind the permit counts, not any other grant. All exclusions count.
+    consents = [(access.consent, consent), *((name, entry) for name, entry in others if entry.is_exclusion)]
+    return decide(consents, asked).code.replace("ok", "")
+
+
+def is_shut_by_holder(
+    state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int, known: RecordFacts
+) -> bool:
+    """Tell whether a record holder denies a valid permit, given the ``known`` facts. This is not a ledger rule."""
+    if access.consent == BY_CLAIM:
+        return False
+    if _is_for_patient(access):
+        about = (access.record, record, access.purpose, time_ms // 1000)
+        return not decide_for_delegate(state, access.requester, *about, known).is_permitted
+    asked = _request_of(state, access, record, time_ms)
+    if access.study is not None:
+        return bool(decide_for_study(state, record.patient, asked, access, known)[0])
+    if access.case is not None and not {*known.categories} <= {*case_of(state, access.case).categories}:
+        return True
+    ledgers = EMERGENCY if access.case is not None else Decision(True, "granted", access.consent)
+    consents = standing_consents(state, record.patient, asked)
+    return not decide_at_holder(state, consents, asked, known, ledgers).is_permitted
+
+
+def _is_for_patient(access: AccessEntry) -> bool:
+    return access.consent is None and access.study is None and access.case is None
+
+
+def _request_of(state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int) -> Request:
+    person = PEOPLE.get(state, access.requester)
+    assert isinstance(person, Practitioner), "only practitioners read for others"
+    about = (access.record, record, access.purpose, time_ms // 1000)
+    return read_request(state, access.requester, person, *about, study=access.study)
+
+
+def decide_for_study(
+    state: StateReader,
+    patient: bytes,
+    asked: Request,
+    permit: AccessEntry | None = None,
+    known: RecordFacts | None = None,
+) -> tuple[str, Decision]:
+    """Decide whether a researcher may read a record for a study.
+
+    Return the code of a refusal, or an empty text, and the decision.
+
+    With a ``permit``, only its own reason counts: the patient's participation, or one consent. A holder also decides by
+    what is ``known`` of the record.
+    """
+    assert asked.study is not None, "only reads for a study come here"
+    study = STUDIES.get(state, asked.study)
+    assert study is not None, "a study stays, also when it has ended"
+    if not is_open(study, asked.time_s) or asked.time_s < study.terms.start_s:
+        return "study.not_open", UNCOVERED
+    if asked.member != study.member and asked.practitioner == study.researcher:
+        return "identity.moved", UNCOVERED
+    stricter = [] if known is None else asked.at_holder(known)
+    if not all(each.categories <= set(study.terms.categories) for each in (asked, *stricter)):
+        return "consent.denied", UNCOVERED
+    others = standing_consents(state, patient, asked)
+    exclusions = [(name, entry) for name, entry in others if entry.is_exclusion]
+    is_in = takes_part(state, asked.study, study, patient) or is_admitted(state, asked.study, study, patient)
+    if (permit is None or permit.consent is None) and is_in:
+        decisions = [decide(exclusions, each) for each in (asked, *stricter)]
+        excluded = next((each for each in decisions if each.reason == "excluded"), None)
+        return ("", decisions[0]) if excluded is None else ("consent.denied", excluded)
+    # After patients have withdrawn, only a later consent that names this study counts. Attack: a consent for one
+    # version of the protocol is used for the next version, which reads more data for other purposes.
+    since_ms = max(withdrawn_ms(state, asked.study, patient), study.time_ms if study.version > 1 else -1)
+    named = [
+        (name, entry)
+        for name, entry in others
+        if asked.study in entry.provision.studies and entry.time_ms > since_ms and not entry.is_exclusion
+    ]
+    if permit is None:
+        decision = decide([*exclusions, *named], asked, spent_consents(state, named, asked))
+    else:
+        decision = decide([*exclusions, *(each for each in named if each[0] == permit.consent)], asked)
+    if known is not None:
+        decision = decide_at_holder(state, [*exclusions, *named], asked, known, decision)
+    return decision.code.replace("ok", ""), decision
+
+
+def case_of(state: StateReader, case: bytes) -> EmergencyEntry:
+    """Return the emergency that a permit cites."""
+    entry = CASES.get(state, case)
+    assert entry is not None, "an emergency that a permit cites exists"
+    return entry
+
+
+# --- What is hidden from delegates ------------------------------------------------------------------------------------
+# A delegate reads as the patient, except for records that an exclusion hides from them by name. Their grants do not
+# cover those records either. Record holders enforce this under every protocol version. The ledger enforces it for
+# grants from version 4 on.
+
+
+Exclusions = list[tuple[bytes, ConsentEntry]]
+_DELEGATES_PURPOSES = ("FAMRQT", "PATRQT")
+"""A delegate may state any purpose. So a record that is hidden for one of these is hidden for all."""
+
+
+def exclusions_naming(state: StateReader, patient: bytes, did: bytes, time_s: int) -> Exclusions:
+    """Return a patient's exclusions whose root names a person, and that have not expired."""
+    lines = (line for line in FOR_PRACTITIONER.get(state, patient, did) if line.is_exclusion)
+    unexpired = (line.consent for line in lines if line.end_s is None or time_s <= line.end_s)
+    return [(consent, entry) for consent in unexpired if (entry := CONSENTS.get(state, consent))]
+
+
+def exclusions_of_grantor(state: StateReader, grant: ConsentEntry, time_s: int) -> Exclusions:
+    """Return the exclusions that limit a grant because they name the delegate who made it.
+
+    After the delegation has ended, only those from before the grant count. Otherwise the exclusion of a former guardian
+    would lock out the physicians who got a grant from that guardian.
+    """
+    if grant.is_exclusion or grant.delegate is None:
+        return []
+    is_current = grant.delegate in DELEGATES.get(state, grant.patient)
+    named = exclusions_naming(state, grant.patient, grant.delegate, time_s)
+    return [(consent, entry) for consent, entry in named if is_current or entry.height <= grant.height]
+
+
+def decide_for_delegate(
+    state: StateReader,
+    did: bytes,
+    record_id: bytes,
+    record: RecordEntry,
+    purpose: str,
+    time_s: int,
+    known: RecordFacts | None,
+) -> Decision:
+    """Decide as a record holder about somebody who reads as the patient: only exclusions that name them apply."""
+    if did == record.patient or not (exclusions := exclusions_naming(state, record.patient, did, time_s)):
+        return OWN
+    asked = about_record(state, Request.of_member("", action="read", purpose=purpose, time_s=time_s), record_id, record)
+    known = known or replace(load_known(state, record_id, record), marks=marks_in(record.tags))
+    return _decide_as_delegate(did, exclusions, asked, known)
+
+
+def decide_at_holder(
+    state: StateReader,
+    consents: Sequence[tuple[bytes, ConsentEntry]],
+    asked: Request,
+    known: RecordFacts | None,
+    ledgers: Decision,
+) -> Decision:
+    """Decide as ``decide_as_holder`` does, without the grants of delegates from whom the record is hidden."""
+    grants = sorted((each for _, each in consents if each.delegate and not each.is_exclusion), key=attrgetter("height"))
+    exclusions = {each.delegate: exclusions_of_grantor(state, each, asked.time_s) for each in grants if each.delegate}
+    asked = _with_excluded_delegates(asked, exclusions, known) if grants else asked
+    return decide_as_holder(consents, asked, known, ledgers)
+
+
+def _with_excluded_delegates(asked: Request, exclusions: dict[bytes, Exclusions], known: RecordFacts | None) -> Request:
+    excluded = (
+        did for did, own in exclusions.items() if own and _decide_as_delegate(did, own, asked, known) is not OWN
+    )
+    return replace(asked, excluded_delegates=tuple(excluded))
+
+
+def _decide_as_delegate(did: bytes, exclusions: Exclusions, asked: Request, known: RecordFacts | None) -> Decision:
+    """Decide whether a delegate could read the record that a request names, whoever made the request."""
+    own = replace(asked, practitioner=did, member="", role="", action="read", care_teams=(), study=None)
+    requests = [replace(own, purpose=each, asleep_until_ms=0) for each in (asked.purpose, *_DELEGATES_PURPOSES)]
+    requests += [stricter for each in requests for stricter in each.at_holder(known)] if known else []
+    decisions = (decide(exclusions, each) for each in requests)
+    return next((each for each in decisions if each.reason == "excluded"), OWN)
