@@ -8,13 +8,13 @@ from caretrace.protocol.transaction import Transaction
 
 TRANSACTIONS_MAX = 20_000
 BYTES_MAX = 32 << 20
-# Each member has this share of the pool for itself, once each for urgent calls, emergencies, reads and ordinary calls.
-# So no member can fill the pool and block a revocation, an emergency, or another member's transactions.
+# Each member has this share of the pool for itself, once each for urgent transactions, emergencies, reads and ordinary
+# transactions. So no member can fill the pool and block a revocation, an emergency, or another member's transactions.
 RESERVED_PARTS = 2_500
 DROPPED_REMEMBERED_MAX = 10_000
-# With this many calls pending, those for which a reader waits go first. With fewer, all keep their order.
+# With this many transactions pending, those for which a reader waits go first. With fewer, all keep their order.
 BACKLOG_MIN = 200
-# A person has few requests pending. A signer with this many is a program, and its further requests are bulk work.
+# A person has few requests pending. A signer with this many is automated, and its further requests are bulk work.
 REQUESTS_AHEAD_MAX = 8
 _CUSTODIANS_ACTIONS = frozenset({"serve", "release-labels"})
 
@@ -67,7 +67,7 @@ class Mempool:
 
     @property
     def has_pressing(self) -> bool:
-        """Whether an urgent call or an emergency is pending."""
+        """Whether an urgent transaction or an emergency is pending."""
         return bool(self._urgent or self._emergencies)
 
     @property
@@ -102,7 +102,7 @@ class Mempool:
         if count >= self._transactions_max or self._bytes + len(transaction.envelope) > self._bytes_max:
             raise MempoolFullError(f"{count} transactions are already pending")
         if count >= share and (held := sum(len(queues.get(payer, ())) for queues in self._all)) >= share:
-            raise MempoolFullError(f"{held} transactions that {payer} pays for are waiting already")
+            raise MempoolFullError(f"{held} transactions that {payer} pays for are already pending")
 
     def get(self, tx_id: bytes) -> Transaction | None:
         """Return the pending transaction with this id."""
@@ -162,15 +162,15 @@ class Mempool:
         return chosen + _turns([self._emergencies, self._reads, self._others], count - len(chosen))
 
     def is_ordinary(self, transaction: Transaction) -> bool:
-        """Tell whether a pending call has no precedence."""
+        """Tell whether a pending transaction has no precedence."""
         return transaction.id in self._others.get(transaction.body.payer, ())
 
     def is_pressing(self, transaction: Transaction) -> bool:
-        """Tell whether a call is urgent or belongs to an emergency."""
+        """Tell whether a transaction is urgent or belongs to an emergency."""
         return transaction.method.urgent or self._is_emergency(transaction)
 
     def is_ahead(self, transaction: Transaction) -> bool:
-        """Tell whether a pending call is an emergency or a read that goes before its member's other calls."""
+        """Tell whether a pending transaction is an emergency or a read that goes before its member's other ones."""
         payer = transaction.body.payer
         return transaction.id in self._emergencies.get(payer, ()) or transaction.id in self._reads.get(payer, ())
 

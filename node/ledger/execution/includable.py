@@ -1,8 +1,8 @@
 """Which transactions may become pending, and which of them a block may contain. Both are pure, and share their checks.
 
 What a block may contain depends only on the previous block's state, not on earlier transactions of the same block: if
-those make a call invalid, its outcome is a refusal. The caller verifies signatures. A backup compares a block's time
-with its clock once, when the header arrives (docs/spec/block.md, Valid).
+those make a transaction invalid, its outcome is a refusal. The caller verifies signatures. A backup compares a block's
+time with its clock once, when the header arrives (docs/spec/block.md, Valid).
 """
 
 import re
@@ -46,8 +46,8 @@ from node.ledger.execution.quotas import NO_CLAIM, Claim, Quotas, refusals_in, r
 from node.ledger.execution.transition import Parent
 
 # --- Admission: may a transaction become pending? ---------------------------------------------------------------------
-# ``admit`` checks what needs no state. ``Intake`` then calls the other checks. This guarantees nothing: each block is
-# checked again.
+# ``admit_transaction`` checks what needs no state. ``TransactionRelay`` then calls the other checks. This guarantees
+# nothing: each block is checked again.
 
 _STEP = re.compile(r"\[(\d+|\.\.\.)\]")
 _FIELDS = {"tx.version": "version", "tx.method_unknown": "method", "tx.signers": "signers"}
@@ -119,21 +119,21 @@ def window_refusal(not_after_s: int, time_s: int) -> str:
 
 
 def check_method(transaction: Transaction, state: StateReader) -> None:
-    """Check that the current protocol version has the call.
+    """Check that the current protocol version has the transaction's method.
 
     Raises:
-        AdmissionError: the call only exists in a later version; older programs cannot even decode it.
+        AdmissionError: the method only exists in a later version; older releases cannot even decode it.
     """
     since = transaction.method.since
     if since and since > version_in_force(state):
-        raise AdmissionError("tx.method_unknown", "method", f"this call exists from protocol version {since} on")
-    # Its refusal would be in the patient's trail, which programs of 0.5.0 could then no longer prove.
+        raise AdmissionError("tx.method_unknown", "method", f"this method requires protocol version {since} or later")
+    # Its refusal would be in the patient's trail, which release 0.5.0 could then no longer verify.
     if (
         since > FORM
         and (speaker := load_speaker(state, transaction.body.signers[0]))
         and isinstance(speaker[1], Patient)
     ):
-        raise AdmissionError("tx.method_unknown", "method", "patients cannot make this call")
+        raise AdmissionError("tx.method_unknown", "method", "patients cannot submit this transaction")
 
 
 def check_payer(transaction: Transaction, state: StateReader) -> None:
@@ -161,12 +161,12 @@ def check_denials(transaction: Transaction, state: StateReader, parameters: Para
 
 
 def check_own_exclusion(transaction: Transaction, state: StateReader, time_s: int) -> None:
-    """Check that a client's call neither gets around a delegate's exclusion nor excludes a guardian, in any version.
+    """Check, in any version, that a client neither bypasses a delegate's exclusion nor excludes a guardian.
 
-    Calls from peers are not checked: a primary that leaves out an includable call is replaced.
+    Transactions from peers are not checked: a primary that leaves out an includable transaction is replaced.
 
     Raises:
-        AdmissionError: it does. Released programs send a call again unless the code begins with ``tx.``.
+        AdmissionError: it does. Released clients resubmit a transaction unless the code begins with ``tx.``.
     """
     arguments, key = transaction.arguments, transaction.body.signers[0]
     if isinstance(arguments, EndExclusion | ChangeCareTeam) and (signer := load_speaker(state, key)):
@@ -204,18 +204,18 @@ def check_room_for_refusal(transaction: Transaction, ledger: Parent, genesis: Ge
     if refusals <= max(0, room):
         return
     if reads > 1:
-        # With this code, programs request the records in smaller groups, and so get the permitted ones.
+        # With this code, clients request the records in smaller groups, and so get the permitted ones.
         raise AdmissionError("access.too_many", "", f"{refusals} of these {reads} records would be refused")
     raise AdmissionError("access.denied_too_often", "", f"{why}; the ledger records no more such refusals for now")
 
 
 def is_permitted(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> bool:
-    """Tell whether the ledger would permit a request to read now, so that it needs no call that is still pending."""
+    """Tell whether the ledger would permit a read request now, so that it depends on no pending transaction."""
     return _try_out(transaction, ledger, genesis, time_ms) == (0, "")
 
 
 def _try_out(transaction: Transaction, ledger: Parent, genesis: Genesis, time_ms: int) -> tuple[int, str]:
-    """Run a call's rule, and change nothing. Return how many reads it refuses, and why if it refuses the whole call."""
+    """Dry-run a transaction's rule. Return how many reads it refuses, and the reason if it refuses all of it."""
     body = transaction.body
     call = Call(
         tx_id=transaction.id,
@@ -392,7 +392,7 @@ class Screen:
             return "block.count_full"
         if self.size_bytes + len(transaction.envelope) > parameters.block_bytes_max:
             return "block.bytes_full"
-        # Attack: a patient asks for her own records, 64 in each call, and a block makes 14,000 permits.
+        # Attack: a patient asks for her own records, 64 in each transaction, and a block makes 14,000 permits.
         taken = self._of_payer.get(transaction.body.payer)
         if taken and taken + claim.reads > parameters.payer_tx_per_block_max:
             return "block.payer_full"
@@ -416,27 +416,27 @@ def check_block(header: Header, transactions: Sequence[Transaction], parent: Par
     _check_header(header, parent, genesis)
     leaves = [transaction.leaf for transaction in transactions]
     if header.tx_count != len(leaves) or header.tx_root != list_tree.root(leaves):
-        raise BlockInvalidError("the header states other transactions than the block holds")
+        raise BlockInvalidError("the header's tx_root or tx_count does not match the transactions")
     is_early = header.time_ms < parent.head.header.time_ms + genesis.parameters.idle_block_s * 1000
     if parent.reopenings:
         if leaves:
-            raise BlockInvalidError("the block that carries a recovery out holds transactions")
+            raise BlockInvalidError("the block that applies a recovery must contain no transactions")
     elif is_fence(header.version):
         if leaves:
-            raise BlockInvalidError("the first block of a protocol version holds transactions")
+            raise BlockInvalidError("the first block of a protocol version must contain no transactions")
     elif is_early and not leaves and not is_fence(parent.head.header.version):
-        raise BlockInvalidError("an empty block before its parent is old enough")
+        raise BlockInvalidError("the block is empty, but idle_block_s has not passed since its parent")
     screen = Screen(parent, genesis, header.time_ms)
     may_be_urgent = True
     for position, transaction in enumerate(transactions):
         if transaction.method.urgent and not may_be_urgent:
-            raise BlockInvalidError(f"transaction {position} is urgent and stands after one that is not")
+            raise BlockInvalidError(f"transaction {position} is urgent but comes after one that is not")
         may_be_urgent = transaction.method.urgent
         code = screen.offer(transaction)
         if code:
             raise BlockInvalidError(f"transaction {position} is not includable: {code}")
     if header.tx_bytes != screen.size_bytes:
-        raise BlockInvalidError("the header states another size than its transactions have")
+        raise BlockInvalidError("the header's tx_bytes does not match the size of the transactions")
 
 
 def _check_header(header: Header, parent: Parent, genesis: Genesis) -> None:
@@ -453,7 +453,7 @@ def _check_header(header: Header, parent: Parent, genesis: Genesis) -> None:
         ("history_root", header.history_root, parent.history.root()),
     ):
         if stated != expected:
-            raise BlockInvalidError(f"{name} of the header is not what follows from its parent")
+            raise BlockInvalidError(f"{name} of the header does not follow from the parent block")
     if header.time_ms <= head.header.time_ms:
         raise BlockInvalidError("time_ms of the header is not after its parent's")
     if validators.position(header.proposer) is None:
@@ -470,10 +470,11 @@ def select(
 ) -> Selection:
     """Choose the pending transactions for a block of this time: urgent ones first, otherwise in their order.
 
-    Some stay pending although they would fit: calls of a person whose registration is also pending, and urgent calls
-    about something that another pending call creates. Before those calls they would only be refused.
+    Some stay pending although they would fit: transactions of a person whose registration is also pending, and urgent
+    transactions about something that another pending transaction creates. Before those transactions they would only be
+    refused.
 
-    Once the block has ``size`` calls, it takes an ordinary one only if that is its payer's first.
+    Once the block has ``size`` transactions, it takes an ordinary one only if that is its payer's first.
     """
     made = _made_by(waiting)
     screen = Screen(parent, genesis, time_ms)
@@ -524,9 +525,9 @@ def passed_over(
 ) -> list[Transaction]:
     """Return the transactions that an honest primary would have included, of those pending when the block was drafted.
 
-    The block had room for them, or gave another member more turns than the one that pays. Urgent calls only compete
-    with urgent ones. ``parent`` may be the block's own state: a call that the block itself made possible was not left
-    out for long.
+    The block had room for them, or gave another member more turns than the one that pays. Urgent transactions only
+    compete with urgent ones. ``parent`` may be the block's own state: a transaction that the block itself made possible
+    was not left out for long.
     """
     kinds = {transaction.method.urgent for transaction in waiting}
     rooms = {urgent: _Room(block, time_ms, parent, genesis, urgent=urgent) for urgent in kinds}
@@ -559,7 +560,7 @@ class _Room:
     def was_due(self, transaction: Transaction) -> bool:
         had_fewer_turns = self._most_turns > self._turns[transaction.body.payer] + 1
         if self._is_full and not had_fewer_turns:
-            return False  # True for nearly all transactions under full load, and needs no look into the state.
+            return False  # True for nearly all transactions under full load, and needs no state lookup.
         code = self._screen.refusal(transaction)
         return not code or (code in ("block.count_full", "block.bytes_full") and had_fewer_turns)
 
@@ -581,7 +582,7 @@ def _is_made_by_another(transaction: Transaction, made: set[bytes]) -> bool:
 
 
 def _comes_too_early(transaction: Transaction, made: set[bytes], parent: Parent) -> bool:
-    """Return whether an urgent call is about something that another pending call creates."""
+    """Return whether an urgent transaction is about something that another pending transaction creates."""
     # Attack: an enrolment that will be refused delays a revocation. Things that already exist never wait.
     return _lacked(transaction, parent) in made
 

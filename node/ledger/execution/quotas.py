@@ -7,7 +7,7 @@ who was refused all day must still be able to open one. From protocol version 3 
 block. Beyond the limits, most of them are left out of the patient's trail instead.
 
 **Decisions.** Attack: a hospital's own patient creates as many long consents and exclusions as possible, and its own
-physicians request her file 500 times in a block. Every validator then checked all provisions for each request: a block
+physicians request her chart 500 times in a block. Every validator then checked all provisions for each request: a block
 took 12 s, views changed, and everybody had to wait. So each member has a limited number of provisions in a block.
 """
 
@@ -72,7 +72,7 @@ def _room(state: StateReader, counters: Iterable[tuple[bytes, int]], window: int
 
 
 def room_for(transaction: Transaction, state: StateReader, parameters: Parameters, time_s: int) -> int | None:
-    """Return the same for the signer of a transaction; None if its refusals are not counted."""
+    """Return how many more refusals a node accepts for a transaction's signer; None if they are not counted."""
     counters = _counters(transaction, state, parameters)
     return _room(state, counters, time_s // parameters.denials_window_s) if counters else None
 
@@ -92,7 +92,7 @@ def _counters(transaction: Transaction, state: StateReader, parameters: Paramete
 
 
 def refusals_in(events: Sequence[Event]) -> int:
-    """Return how many refusals the events of one call add to the counts."""
+    """Return how many refusals the events of one transaction add to the counts."""
     told = events[0] if events else None
     if type(told) not in _REFUSING:
         return 0
@@ -100,7 +100,7 @@ def refusals_in(events: Sequence[Event]) -> int:
 
 
 class Claim(msgspec.Struct, frozen=True, gc=False):
-    """What a call that requests records needs of a block's quotas.
+    """What a transaction that requests records needs of a block's quotas.
 
     Attributes:
         reads: the number of its records.
@@ -146,8 +146,9 @@ class Quotas:
             count = self._provision_counts[check] = standing_provision_count(
                 state, check.patient, check.practitioner, check.member, check.study, version=self._version
             )
-        # A call for several records that needs too many is refused, but still uses up the member's whole limit. Attack:
-        # a revocation earlier in the same block removes just enough provisions that the call is not refused.
+        # A transaction for several records that needs too many is refused, but still uses up the member's whole limit.
+        # Attack: a revocation earlier in the same block removes just enough provisions that the transaction is not
+        # refused.
         cost = count if rule.reads is None else min(count * reads, PROVISIONS_PER_MEMBER_MAX)
         return Claim(reads, left, check.member, cost)
 
@@ -157,8 +158,8 @@ class Quotas:
         for key, left in claim.refusals_left:
             if left <= 0:
                 return "access.denied_too_often"
-            # A call for several records may exceed the remaining number of refusals. Then it has to be the only such
-            # call in the block.
+            # A transaction for several records may exceed the remaining number of refusals. Then it has to be the only
+            # such transaction in the block.
             taken = self._reads.get(key)
             if taken and taken + claim.reads > left:
                 code = "block.denials_full"
@@ -184,10 +185,11 @@ class DenialCounts:
         self._counts: dict[bytes, int] = {}
 
     def take(self, transaction: Transaction, code: str, events: tuple[Event, ...]) -> tuple[Event, ...]:
-        """Count the refusals among a call's events. Return the events of its outcome.
+        """Count the refusals among a transaction's events. Return the events of its outcome.
 
         From version 3 on, refusals beyond a limit are in the patient's trail only when they double the count: one of
-        them, with the count. A call that permits something keeps all its refusals, because its reader needs them.
+        them, with the count. A transaction that permits something keeps all its refusals, because its reader needs
+        them.
         """
         count = refusals_in(events)
         if not count:
@@ -200,7 +202,8 @@ class DenialCounts:
             self._counts[key] = after = before + count
             if after > most:
                 room = min(room, max(0, most - before))
-                # The member's counter is the last one, and overrides the person's: more people must not add lines.
+                # The member's counter is the last one, and overrides the person's: more people must not add trail
+                # entries.
                 doubled = after if after.bit_length() > max(before, most).bit_length() else 0
         if self._version < 3 or room == count:
             return events
@@ -230,5 +233,5 @@ def _keys(
     in_emergency = RULES[transaction.method.name].in_emergency
     is_emergency = in_emergency is not None and in_emergency(transaction.arguments, state)
     of_pair, of_member = Asker(patient, asker, transaction.body.payer, is_emergency).counters(parameters)
-    # A custodian's refused call does not count for the reader.
+    # A custodian's refused transaction does not count for the reader.
     return (of_member,) if transaction.method.by_member else (of_pair, of_member)

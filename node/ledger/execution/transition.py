@@ -1,4 +1,4 @@
-"""Executes a block on its parent: each call by its rule, completely or not at all (docs/spec/block.md, Execution)."""
+"""Executes a block on its parent: each transaction atomically, by its rule (docs/spec/block.md, Execution)."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -140,7 +140,8 @@ def execute_block(
 ) -> Execution:
     """Compute what a checked block changes in the state before it, without changing it.
 
-    Calls are executed in the order of the block. ``check_block`` has checked that urgent calls come first.
+    Transactions are executed in the order of the block. ``check_block`` has checked that urgent transactions come
+    first.
     """
     overlay = Overlay(parent.state)
     version = max(header.version, version_in_force(overlay))
@@ -197,7 +198,7 @@ def _execute_one(
     parameters: Parameters,
     in_force: ValidatorSet,
 ) -> tuple[str, tuple[Event, ...]]:
-    """Apply one call to ``overlay``, unless its rule refuses it. Return the code and the events of its outcome."""
+    """Apply one transaction to ``overlay``, unless its rule refuses it. Return its outcome's code and events."""
     body = transaction.body
     call = Call(
         tx_id=transaction.id,
