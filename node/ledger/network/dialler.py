@@ -23,7 +23,7 @@ LOGIN_AGAIN_S = 60.0
 
 
 class Dialler:
-    """Finds the machines to connect to for an address, and connects to one."""
+    """Resolves a peer's multiaddr to socket addresses, and dials one."""
 
     def __init__(self, limits: NetworkLimits, proxy: Proxy | None) -> None:
         """Send all connections through ``proxy``, if there is one."""
@@ -36,10 +36,10 @@ class Dialler:
         self._login_sent_s = float("-inf")
 
     async def places(self, address: str) -> list[SocketAddress]:
-        """Return the machines behind an address, or those of the proxy.
+        """Return the socket addresses behind a multiaddr, or those of the proxy.
 
         Raises:
-            ConnectError: with the reason in words.
+            ConnectError: the message gives the reason.
         """
         if self._proxy is None:
             return await look_up(address, self._limits.lookup_s_max, self._lookups)
@@ -47,13 +47,13 @@ class Dialler:
             proxy = multiaddr(self._proxy.host, self._proxy.port)
             return await look_up(proxy, self._limits.lookup_s_max, self._lookups)
         except ConnectError as error:
-            raise ConnectError(f"the proxy is not found: {error}") from error
+            raise ConnectError(f"cannot resolve the proxy: {error}") from error
 
     async def connect(self, place: SocketAddress, address: str) -> TcpStream:
-        """Open a connection to an address, at one of its ``places``.
+        """Open a connection to an address, at one of the socket addresses from ``resolve``.
 
         Raises:
-            ConnectError: with the reason in words.
+            ConnectError: the message gives the reason.
         """
         if self._proxy is None:
             return await connect(place, self._limits.connect_s_max)
@@ -62,7 +62,7 @@ class Dialler:
         except (ProxyError, AddressError) as error:
             raise ConnectError(str(error)) from error
         except (ConnectError, ConnectionClosedError) as error:
-            raise ConnectError(f"the proxy is not reached: {error}") from error
+            raise ConnectError(f"cannot reach the proxy: {error}") from error
         except trio.TooSlowError as error:
             raise ConnectError("no answer through the proxy") from error
 

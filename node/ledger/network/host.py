@@ -3,8 +3,8 @@
 Only members can connect: the handshake identifies a peer by the key that it proves to hold, and rejects everybody else.
 A peer that misbehaves is disconnected, with the reason. An error in one of this node's handlers ends the node.
 
-``Network`` has one ``Link`` for each peer, and ``Reception`` accepts their connections. ``Gossip`` and its ``Router``
-carry published messages.
+``PeerNetwork`` has one ``PeerLink`` for each peer, and ``ConnectionAcceptor`` accepts their connections. ``Gossip`` and
+its ``GossipRouter`` carry published messages.
 """
 
 import logging
@@ -187,14 +187,14 @@ class Network:
                 link.send(channel, frame)
 
     async def request(self, peer: str, service: str, payload: bytes, timeout_s: float) -> bytes:
-        """Ask one peer and return its answer. While its answers keep arriving, ``timeout_s`` is extended.
+        """Send a request to a peer, and return the response. While responses keep arriving, ``timeout_s`` is extended.
 
         Raises:
             RequestError: PeerUnreachableError, RequestRefusedError or RequestTimeoutError.
         """
         link = self._links.get(peer)
         if link is None:
-            raise PeerUnreachableError(f"{peer} is no peer of this node")
+            raise PeerUnreachableError(f"{peer} is not a peer of this node")
         try:
             return await link.requester.ask(service, payload, timeout_s)
         except PeerFaultError as fault:
@@ -531,7 +531,7 @@ class Gossip(Pubsub):
                 rpc = rpc_pb2.RPC.FromString(packet)
                 await self._take_rpc(rpc, peer_id)
         except MessageTooLarge:
-            raise PeerFaultError("announced gossip larger than any") from None
+            raise PeerFaultError("announced a gossip packet above the size limit") from None
         except IOException:
             return  # The stream ended.
 
@@ -549,7 +549,7 @@ class Gossip(Pubsub):
 
     def _check_message(self, message: rpc_pb2.Message) -> None:
         if len(message.topicIDs) != 1 or message.topicIDs[0] not in self._topics:
-            raise PeerFaultError("sent gossip on a topic that nobody has")
+            raise PeerFaultError("sent gossip on an unknown topic")
         if len(message.data) > self._limits.gossip_size_bytes_max:
             raise PeerFaultError(f"sent a gossip message of {len(message.data)} bytes")
         if len(message.seqno) != _SEQNO_BYTES:
@@ -703,7 +703,7 @@ class Router(GossipSub):
         if len(set(iwanted)) < len(iwanted):
             raise PeerFaultError("asked for the same gossip message twice at once")
         if any(topic not in self._topics for topic in topics):
-            raise PeerFaultError("sent gossip control for a topic that nobody has")
+            raise PeerFaultError("sent gossip control for an unknown topic")
         if control.idontwant or any(prune.peers for prune in control.prune):
             raise PeerFaultError("sent gossip control that this version does not use")
 

@@ -246,7 +246,7 @@ class Link:
         except* ConnectError as errors:
             muxer.abort(str(errors.exceptions[0]))
         except* ProtocolRefusedError:
-            muxer.abort("it speaks another version of our protocols")
+            muxer.abort("it uses an incompatible version of the peer protocols")
         except* trio.TooSlowError:
             muxer.abort("no answer")
         except* STREAM_ENDS:
@@ -338,5 +338,5 @@ class Link:
     async def _open_request_stream(self) -> MuxerStream:
         if self._muxer is None or not self.is_connected:
             raise PeerUnreachableError(f"{self.peer.name} is not connected: {self.why}")
-        # The request has its own deadline, which follows the line.
+        # The request has its own deadline, which adapts to the bandwidth.
         return await self._context.transport.open(self._muxer, REQUEST_PROTOCOL, math.inf)

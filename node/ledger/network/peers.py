@@ -1,4 +1,4 @@
-"""The network as the rest of the node sees it: peers by member name, the ``Carrier`` that reaches them, and limits."""
+"""The network as the rest of the node sees it: peers by member name, the ``PeerMessaging`` interface, and limits."""
 
 import re
 from collections.abc import Awaitable, Callable, Container, Sequence
@@ -16,7 +16,7 @@ _NODE_KEY_BYTES = 32
 REFUSED = "refused by the peer"
 """The reason if a peer was reached but does not know this node's key."""
 NO_SUCH_SERVICE = "no such service"
-"""The refusal for a service that this release does not have; all releases use the same words."""
+"""The refusal for a service that this release does not have; all releases use the same message."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class PeerStatus:
     via: str = ""
     """The member that relays the connection; empty if it is direct."""
     is_answering: bool = False
-    """Whether an answer of the peer has arrived in part."""
+    """Whether a response of the peer has arrived in part."""
 
 
 class PeerFaultError(Exception):
@@ -71,7 +71,7 @@ class RequestError(Exception):
 
 
 class PeerUnreachableError(RequestError):
-    """There is no connection to the peer, or it ended before the answer arrived."""
+    """There is no connection to the peer, or it ended before the response arrived."""
 
     code = "network.peer_unreachable"
 
@@ -101,7 +101,7 @@ RequestHandler = Callable[[str, bytes], Awaitable[bytes]]
 class Carrier(Protocol):
     """Messages, requests and gossip between the members' nodes, by member name.
 
-    ``node.ledger.network.host.Network`` implements it over libp2p, and documents each method.
+    ``node.ledger.network.host.PeerNetwork`` implements it over libp2p, and documents each method.
 
     Messages of one channel arrive in order, each once, as long as the connection lasts. When it ends, messages in
     transit may be lost; ``on_connected`` reports the next connection. There is no order between channels or between
@@ -130,7 +130,7 @@ class Carrier(Protocol):
         """Send a message to every peer, except those in ``but``."""
 
     async def request(self, peer: str, service: str, payload: bytes, timeout_s: float) -> bytes:
-        """Ask one peer; raises RequestError if there is no answer. Arriving answers extend the timeout."""
+        """Send a request; raises RequestError if there is no response. Arriving responses extend the timeout."""
 
     async def publish(self, topic: str, data: bytes) -> None:
         """Gossip a message to all members."""
@@ -164,7 +164,7 @@ class NetworkLimits:
     """
 
     message_size_bytes_max: int = 8 * MIB
-    """One message of a channel, one request and one answer."""
+    """One message of a channel, one request and one response."""
     queue_messages_max: int = 4096
     """Queued messages for one peer on one channel."""
     queue_bytes_max: int = 16 * MIB
@@ -179,7 +179,7 @@ class NetworkLimits:
     request_handling_s_max: float = 30.0
     """How long a handler may take over one request before it is refused."""
     bytes_per_s_min: int = 16 * KIB
-    """While a peer's answers arrive at this rate, the requests to it do not time out."""
+    """While a peer's responses arrive at this rate, the requests to it do not time out."""
     timeouts_max: int = 12
     """Even then, a request takes at most this many times its timeout: the peer may be slow on purpose."""
 
@@ -193,7 +193,7 @@ class NetworkLimits:
     handshake_s_max: float = 5.0
     """Time for the handshake, from the TCP connection to an identified peer, in either direction."""
     lookup_s_max: float = 30.0
-    """Time for a DNS lookup; the system tries the next DNS server after 5 s without an answer."""
+    """Time for a DNS lookup; the system tries the next DNS server after 5 s without a response."""
     connect_s_max: float = 4.0
     """Time for one TCP connection to one address."""
 
@@ -235,7 +235,7 @@ class Allowance:
         self._counted_at = now
 
     def take(self, count: int = 1) -> bool:
-        """Use some of the allowance; False if there is not enough left."""
+        """Take tokens; return False if there are not enough."""
         self._refill()
         if self._left < count:
             return False
@@ -243,7 +243,7 @@ class Allowance:
         return True
 
     async def spend(self, count: int) -> None:
-        """Use some of the allowance, and wait if it is overdrawn."""
+        """Take tokens, and wait if the bucket is overdrawn."""
         self._refill()
         self._left -= count
         if self._left < 0:

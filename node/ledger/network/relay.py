@@ -26,7 +26,8 @@ FROM_RELAY = "/caretrace/relayed/1"
 NAME_BYTES = 32
 
 _TRIED_AT_ONCE = 3
-# Attack: one member takes all places for another, so that nobody else is relayed to it. The second is for a reconnect.
+# Attack: one member takes all circuits for another, so that nobody else is relayed to it. The second is for a
+# reconnect.
 _CIRCUITS_OF_PAIR_MAX = 2
 # Each is an ordinary outcome: the wanted member is offline, or somebody runs a release without relays.
 _FAILURES = (ConnectError, ProtocolRefusedError, trio.TooSlowError, *STREAM_ENDS)
@@ -73,7 +74,7 @@ class Relaying:
         self._links_by_id = links_by_id
         self._transport = transport
         self._limits = limits
-        # For each member, and for each pair of a caller and the member that it wants.
+        # For each member, and for each pair of a dialling peer and the member that it wants.
         self._circuits: Counter[str | tuple[str, str]] = Counter()
         self._attempts: Counter[str] = Counter()
 

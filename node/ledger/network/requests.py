@@ -1,10 +1,10 @@
-"""Asks one peer, and answers it.
+"""The request-response protocol between two peers.
 
 Requests to one peer share a few long-lived streams.
 
-A request is a frame of one byte (length of the service's name), the name and the payload. Its answer is a frame of
+A request is a frame of one byte (length of the service's name), the name and the payload. Its response is a frame of
 one byte (0: answered, 1: refused) and the payload or the reason. A stream carries one request after the other. If the
-asking node gives up, it resets the stream, so a late answer can never be taken for the next one.
+asking node gives up, it resets the stream, so a late response can never be taken for the next one.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -62,12 +62,12 @@ class Requester:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a request has no answer yet."""
+        """Whether a request has no response yet."""
         return bool(self._deadlines)
 
     @property
     def is_receiving(self) -> bool:
-        """Whether an answer has arrived in part."""
+        """Whether a response has arrived in part."""
         return bool(self._arriving)
 
     def forget_streams(self) -> None:
@@ -75,11 +75,11 @@ class Requester:
         self._idle.clear()
 
     async def ask(self, service: str, payload: bytes, timeout_s: float) -> bytes:
-        """Send one request and wait for its answer. The time that the line needs for the bytes does not count.
+        """Send one request and wait for its response. Transfer time does not count towards the timeout.
 
         Raises:
             PeerUnreachableError, RequestRefusedError, RequestTimeoutError: the peer did not answer it.
-            PeerFaultError: the answer is malformed.
+            PeerFaultError: the response is malformed.
         """
         name = service.encode()
         assert len(name) <= _SERVICE_BYTES_MAX, f"too long a name for a service: {service}"
@@ -93,23 +93,23 @@ class Requester:
                 async with self._turns:
                     answer = await self._exchange(request)
         except STREAM_ENDS as error:
-            raise PeerUnreachableError("the connection ended before the answer") from error
+            raise PeerUnreachableError("the connection ended before the response") from error
         except ProtocolRefusedError as error:
-            raise PeerUnreachableError("it answers no requests") from error
+            raise PeerUnreachableError("the peer does not support the request protocol") from error
         finally:
             self._deadlines.remove(deadline)
         if not deadline.scope.cancelled_caught:
             return _content_of(answer)
         waited_s = deadline.scope.deadline - began_s
         if waited_s > timeout_s + 1:
-            raise RequestTimeoutError(f"no complete answer within {waited_s:.0f} s: the line may be too slow")
+            raise RequestTimeoutError(f"no complete response within {waited_s:.0f} s: the connection may be too slow")
         raise RequestTimeoutError(f"no answer within {timeout_s:g} s")
 
     async def _exchange(self, request: bytes) -> bytes:
         while self._idle and self._idle[-1].is_over:
             self._idle.pop()
         stream = self._idle.pop() if self._idle else await self._open_stream()
-        stream.may_grow = True  # An answer is kept whole anyway, so a small window saves no memory.
+        stream.may_grow = True  # A response is kept whole anyway, so a small window saves no memory.
         try:
             await stream.write(request)
             answer = await self._read_answer(stream)
@@ -126,7 +126,7 @@ class Requester:
         while True:
             data = await stream.read()
             self._arriving.add(stream)
-            # All open requests get more time, because they share the line and the streams.
+            # All open requests get more time, because they share the network link and the streams.
             for deadline in self._deadlines:
                 deadline.extend(len(data) / self._limits.bytes_per_s_min)
             if messages := decoder.feed(data):
@@ -140,7 +140,7 @@ def _content_of(answer: bytes) -> bytes:
         words = answer[1 : _REASON_BYTES_MAX + 1].decode("utf-8", "replace")
         raise RequestRefusedError("".join(filter(str.isprintable, words)))  # It may be logged.
     if answer[:1] != _ANSWERED:
-        raise PeerFaultError("answered a request with something else")
+        raise PeerFaultError("sent a malformed response")
     return answer[1:]
 
 

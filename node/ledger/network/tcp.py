@@ -178,7 +178,7 @@ async def look_up(address: str, lookup_s_max: float, lookups: trio.CapacityLimit
     """Return the addresses behind a multiaddr: one, or those of each machine that has its name.
 
     Raises:
-        ConnectError: with the reason in words.
+        ConnectError: the message gives the reason.
     """
     try:
         host, port = parse_address(address)
@@ -205,7 +205,7 @@ async def connect(where: SocketAddress, connect_s_max: float) -> TcpStream:
     """Open a TCP connection.
 
     Raises:
-        ConnectError: with the reason in words.
+        ConnectError: the message gives the reason.
     """
     try:
         with trio.fail_after(connect_s_max), _closed_on_error(trio.socket.socket(where.family)) as connecting:

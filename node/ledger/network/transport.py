@@ -207,7 +207,7 @@ class Transport:
         """Open a stream for a protocol.
 
         Both lines of multistream-select are sent at once. Otherwise the peer would give up waiting for the second one
-        while its reply to the first is queued behind data on a slow line.
+        while its reply to the first is queued behind data on a slow network link.
 
         Raises:
             ProtocolRefusedError: the peer does not support it.
@@ -244,7 +244,7 @@ class Transport:
         except PeerFaultError as fault:
             self.on_fault(peer_id, str(fault))
         except Exception as error:  # noqa: BLE001 - see above; our own handlers let nothing else out
-            self.on_fault(peer_id, f"sent what libp2p cannot read ({type(error).__name__})")
+            self.on_fault(peer_id, f"sent data that libp2p cannot read ({type(error).__name__})")
         finally:
             await stream.reset()
 

@@ -7,7 +7,8 @@ from node.ledger.network.yamux import Muxer
 _LATENCY_INTERVALS = 10
 # A peer that sends this much in an interval is pinged too. Its own ping waits behind its data, so it hears nothing.
 _BUSY_BYTES = 2048
-# A relay passes bytes on in whole frames, each of which takes seconds on a slow line. It watches its own connections.
+# A relay passes bytes on in whole frames, each of which takes seconds on a slow network link. It watches its own
+# connections.
 _RELAYED_PATIENCE = 4
 
 

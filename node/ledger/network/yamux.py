@@ -68,7 +68,7 @@ class MuxerStream(IMuxedStream):
         self.muxed_conn: Muxer = muxer
         self.stream_id = stream_id
         self.may_grow = False
-        """Whether the window follows the line. A small one limits the rate on a long line, but saves memory."""
+        """Whether the window adapts to the connection. A small one saves memory, but is slow at high latency."""
         self._received = bytearray()
         self._window_bytes = WINDOW_BYTES
         self._updated_s = float("-inf")
@@ -91,7 +91,7 @@ class MuxerStream(IMuxedStream):
         """
         while not self._received:
             if self._is_reset:
-                raise MuxedStreamReset("the stream was broken off")
+                raise MuxedStreamReset("the stream was reset")
             if self._remote_ended:
                 raise MuxedStreamEOF("the peer ended the stream")
             await self._something_changed.wait()
@@ -157,9 +157,9 @@ class MuxerStream(IMuxedStream):
 
     def _send(self, data: bytes | memoryview) -> None:
         if self._is_reset:
-            raise MuxedStreamReset("the stream was broken off")
+            raise MuxedStreamReset("the stream was reset")
         if self._ended:
-            raise MuxedStreamClosed("the stream was ended here")
+            raise MuxedStreamClosed("the stream was closed locally")
         self._may_send_bytes -= len(data)
         for start in range(0, len(data), DATA_BYTES_MAX):
             self.muxed_conn.send_data(self.stream_id, data[start : start + DATA_BYTES_MAX])
@@ -201,13 +201,13 @@ class MuxerStream(IMuxedStream):
             self._wake()
 
     def on_remote_end(self) -> None:
-        """Note that the peer sends no more."""
+        """Record that the peer sends no more."""
         self._remote_ended = True
         self._forget_if_over()
         self._wake()
 
     def on_broken_off(self) -> None:
-        """Note that the stream or its connection has ended."""
+        """Record that the stream or its connection has ended."""
         self._is_reset = True
         self._received.clear()
         self.muxed_conn.streams.pop(self.stream_id, None)
@@ -300,7 +300,7 @@ class Muxer(IMuxedConn):
 
     @property
     def received_bytes(self) -> int:
-        """How many bytes have arrived. They show life long before a slow line has brought a whole Noise message."""
+        """How many bytes have arrived. On a slow connection, they show liveness long before a whole Noise message."""
         return self._tcp.received_bytes if self._tcp is not None else 0
 
     @property
@@ -340,7 +340,9 @@ class Muxer(IMuxedConn):
         except MuxerFaultError as error:
             self.abort(str(error), PROTOCOL_ERROR)
         except NoiseInvalidMessage:
-            self.abort("bytes were changed on the way", PROTOCOL_ERROR)  # Perhaps not by the peer.
+            self.abort(
+                "a message failed authentication: it was changed in transit", PROTOCOL_ERROR
+            )  # Perhaps not by the peer.
         except IOException:
             self.abort("connection lost", None)
 
@@ -395,7 +397,7 @@ class Muxer(IMuxedConn):
             raise MuxedConnUnavailable(self.close_reason) from None
 
     def ping(self) -> None:
-        """Ping the peer; its answer sets ``latency_s``."""
+        """Ping the peer; its response sets ``latency_s``."""
         self._ping_number = (self._ping_number + 1) % 2**32
         self._ping_sent_at = trio.current_time()
         self.answer(PING, SYN, 0, self._ping_number)
@@ -404,7 +406,7 @@ class Muxer(IMuxedConn):
         """Queue a frame without data; it is never delayed."""
         self._outgoing += HEADER.pack(0, kind, flags, stream_id, length)
         if len(self._outgoing) > _UNREAD_ANSWERS_BYTES_MAX:
-            self.abort("asked for answers without reading them", None)
+            self.abort("triggered control frames without reading them", None)
         self._outgoing_changed.set()
 
     def send_data(self, stream_id: int, data: bytes | memoryview) -> None:
@@ -453,7 +455,7 @@ class Muxer(IMuxedConn):
             while end - start >= HEADER.size and not self.closed.is_set():
                 version, kind, flags, stream_id, length = HEADER.unpack_from(view, start)
                 if version != 0 or kind > GO_AWAY:
-                    raise MuxerFaultError("sent a frame that Yamux does not know")
+                    raise MuxerFaultError("sent a Yamux frame of an unknown version or type")
                 if kind == DATA:
                     if length > WINDOW_BYTES:
                         raise MuxerFaultError("sent more than its window")
@@ -488,7 +490,7 @@ class Muxer(IMuxedConn):
 
     def _on_new_stream(self, stream_id: int) -> None:
         if stream_id in self.streams or stream_id == 0 or stream_id % 2 == self._next_stream_id % 2:
-            raise MuxerFaultError("opened a stream under a number that is not its own")
+            raise MuxerFaultError("opened a stream with an invalid stream id")
         if sum(1 for known in self.streams if known % 2 == stream_id % 2) >= self._streams_max:
             self.answer(WINDOW_UPDATE, RST, stream_id, 0)
             return
