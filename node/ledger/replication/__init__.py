@@ -2,12 +2,12 @@
 
 A transaction passes these files in order:
 
-* ``intake``: accepts it, and passes it on to the primary.
+* ``transaction_relay``: accepts it, and passes it on to the primary.
 * ``driver``: drafts, checks and executes its block, and runs the engine that agrees on the block.
 * ``chain``: commits the block.
 
 A node that is behind uses ``catch_up`` for new blocks, and ``snapshot`` for the state and old blocks.
 Observers get all their blocks through ``catch_up``.
 ``wire`` has their messages, and ``pace`` sizes them by time.
-``own_calls`` and ``peer_info`` are tasks that run beside agreement.
+``system_transactions`` and ``peer_info`` are tasks that run beside agreement.
 """

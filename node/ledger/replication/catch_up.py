@@ -53,19 +53,19 @@ log = logging.getLogger("caretrace.catch_up")
 
 # A primary announces its newest block at most this often.
 HEAD_EVERY_S = 0.5
-# The pause between rounds of questions to peers that claim a later epoch. A false claim then costs little.
+# The pause between rounds of requests to peers that claim a later epoch. A false claim then costs little.
 HINTS_EVERY_S = 1.0
 # If transactions are pending this long without a new block, the node asks all peers: it may have missed one.
 STUCK_S = 10.0
 # The pause after no peer could give a missing block. It doubles up to the maximum, until a block arrives.
 RETRY_S_MIN = 1.0
 RETRY_S_MAX = 8.0
-# How long a peer may take to send blocks that are known to exist. An answer can have megabytes.
+# How long a peer may take to send blocks that are known to exist. A response can have megabytes.
 REQUEST_TIMEOUT_S = 10.0
-# An answer holds as many bytes as the asking peer took in this time, measured from one request to its next.
+# A response holds as many bytes as the asking peer took in this time, measured from one request to its next.
 ANSWER_TARGET_MS = 2_000
 ANSWER_BYTES_MIN = 256 * 1024
-# How long a peer may take if it only claims to have blocks. The next round of questions waits for it.
+# How long a peer may take if it only claims to have blocks. The next round of requests waits for it.
 HINT_TIMEOUT_S = 3.0
 # Other tasks get a turn after this many transactions were verified.
 VERIFY_CHUNK = 50
@@ -113,10 +113,10 @@ class CatchUp:
         self._applying = trio.Lock()
         self._pruned: set[str] = set()
         self._paces = defaultdict[str, Pace](partial(Pace, ANSWER_TARGET_MS, ANSWER_BYTES_MIN, BLOCKS_BYTES_MAX))
-        # The size and time of each peer's last answer, if it had no room for all blocks.
+        # The size and time of each peer's last response, if it had no room for all blocks.
         self._full_answers: dict[str, tuple[int, float]] = {}
         self.blocks_from: Counter[str] = Counter()
-        """How many blocks were committed from each peer's answers."""
+        """How many blocks were committed from each peer's responses."""
         self.on_overtaken: Callable[[], None] = lambda: None
         """Called if this observer's neighbours have not delivered a block that is known to be certified."""
         chain.listen(self._on_commit)
@@ -127,13 +127,13 @@ class CatchUp:
         self._network.on_gossip(HEADS_TOPIC, self._on_head)
 
     def want(self, height: int, peers: tuple[str, ...]) -> None:
-        """Note that blocks up to ``height`` are certified, and which peers have them."""
+        """Record that blocks up to ``height`` are certified, and which peers have them."""
         self._target = max(self._target, height)
         self._holders = [*peers, *(peer for peer in self._holders if peer not in peers)]
         self._wanted.set()
 
     def hint(self, peer: str) -> None:
-        """Note that a peer claims to be in a later epoch. That is unproven, so it is only asked for the next blocks."""
+        """Record that a peer claims to be in a later epoch. That is unproven, so only ask it for the next blocks."""
         self._hints[peer] = None
         self._hinted.set()
 
@@ -235,7 +235,7 @@ class CatchUp:
     async def _fetch_from(
         self, holder: str, is_wanted: Callable[[], bool], timeout_s: float = REQUEST_TIMEOUT_S
     ) -> None:
-        """Fetch blocks from one peer while any are missing and its answers bring progress."""
+        """Fetch blocks from one peer while any are missing and its responses bring progress."""
         before = (-1, -1)
         while before < self._place and is_wanted():
             before, began_s = self._place, trio.current_time()
@@ -263,13 +263,16 @@ class CatchUp:
             if not answer.blocks and answer.head_height > height and self._place == before:
                 self._pruned.add(holder)  # Its own history begins above this node's last block.
                 return False
-            # One answer at a time, so that a block that two peers have sent is checked once.
+            # One response at a time, so that a block that two peers have sent is checked once.
             async with self._applying:
                 for encoded in answer.blocks:
                     await self._apply(holder, decode_certified_block(encoded))
         except RequestError as error:
             log.log(
-                logging.INFO if service == BLOCKS_SERVICE else logging.DEBUG, "%s sends no blocks: %s", holder, error
+                logging.INFO if service == BLOCKS_SERVICE else logging.DEBUG,
+                "%s did not send blocks: %s",
+                holder,
+                error,
             )
             return False
         except (DecodeError, CertificateError, EpochError, ReopeningError, SignatureError) as error:
@@ -293,12 +296,12 @@ class CatchUp:
         validators = self._chain.ledger.validators
         verify_certificate(certificate, VoteType.COMMIT, self._chain.genesis.chain_id, validators)
         if (certificate.height, certificate.digest) != (header.height, header.digest()):
-            raise CertificateError("the certificate is about another block")
+            raise CertificateError("the certificate is for another block")
         if header.parent != head.digest:
-            raise CertificateError("the block does not stand on this node's head")
+            raise CertificateError("the block does not extend this node's head")
         transactions = [decode_transaction(envelope) for envelope in block.envelopes]
         if list_tree.root([transaction.leaf for transaction in transactions]) != header.tx_root:
-            raise CertificateError("the transactions are not those of the header")
+            raise CertificateError("the transactions do not match the header's tx_root")
         for start in range(0, len(transactions), VERIFY_CHUNK):
             if start:
                 await trio.lowlevel.checkpoint()
@@ -309,7 +312,7 @@ class CatchUp:
         await trio.lowlevel.checkpoint()
 
     async def answer(self, peer: str, payload: bytes) -> bytes:
-        """Answer a request for blocks, with as many as the peer's line carries in a few seconds.
+        """Answer a request for blocks, with as many as the peer's network link carries in a few seconds.
 
         Raises:
             PeerFaultError: the request is malformed.
@@ -317,7 +320,7 @@ class CatchUp:
         try:
             request = BLOCKS_REQUEST.decode(payload)
         except DecodeError as error:
-            raise PeerFaultError(f"asked for blocks malformedly: {error}") from None
+            raise PeerFaultError(f"sent a malformed request for blocks: {error}") from None
         head_height = self._chain.head.header.height
         blocks: list[bytes] = []
         size = 0
@@ -379,7 +382,7 @@ class CatchUp:
 # An observer always has a request open at each neighbour, which answers as soon as it commits the next block. The first
 # neighbour, the feeder, sends the block. The other two only send their height. If one of them has a block that the
 # feeder does not deliver in time, the observer fetches it there and replaces the feeder.
-# ``CatchUp`` checks every block.
+# ``BlockSync`` checks every block.
 #
 # Observers of earlier releases need proposals and votes. So a validator leaves out only the observers that have used
 # these services since they connected (docs/spec/observers.md).
@@ -388,7 +391,7 @@ class CatchUp:
 NEIGHBOURS = 3
 # How long a neighbour keeps a request open if there is no new block.
 HOLD_S = 5.0
-# How long an observer waits for the answer to such a request, including the transfer of the blocks.
+# How long an observer waits for the response to such a request, including the transfer of the blocks.
 HELD_TIMEOUT_S = HOLD_S + 10.0
 # How long the feeder may take after another neighbour has reported a block.
 LATE_S = 0.15
@@ -596,7 +599,7 @@ async def reach_others(chain: Chain, network: Carrier) -> None:
     heights: dict[str, int] = {}
     while sum(height <= chain.head.height for height in heights.values()) < chain.ledger.validators.quorum - 1:
         validators = chain.ledger.validators.names
-        # Higher than any chain, so that the answer contains no block.
+        # Higher than any chain, so that the response contains no block.
         request = encode(BlocksRequest(UINT_MAX, chain.ledger.validators.epoch))
         async with trio.open_nursery() as nursery:
             for peer in network.statuses():

@@ -30,7 +30,7 @@ log = logging.getLogger("caretrace.replication")
 
 
 class ProgramTooOldError(Exception):
-    """The network uses a protocol version that this program does not support, so the node must stop."""
+    """The network uses a protocol version that this release does not support, so the node must stop."""
 
     code = "program.too_old"
 
@@ -40,12 +40,12 @@ class ProgramTooOldError(Exception):
             why = "It is a draft, which this node may only follow with draft_protocol = true in config.toml"
         else:
             needed = f"CareTrace {release}" if release else "a newer CareTrace"
-            why = f"This program does not support it: install {needed}"
+            why = f"This release does not support it: install {needed}"
         super().__init__(f"the network now follows protocol version {version}. {why}")
 
 
 class DivergedError(Exception):
-    """This node's result differs from the certified one, because of its state or its program. The node must stop."""
+    """This node's result differs from the certified one, because of its state or its software. The node must stop."""
 
     code = "chain.diverged"
 
@@ -65,7 +65,7 @@ class Chain:
     """The ledger together with its rules."""
 
     def __init__(self, ledger: Ledger, genesis: Genesis, metrics: Metrics, newest_version: int = NEWEST) -> None:
-        """Use an open ledger, with a program that supports protocol versions up to ``newest_version``.
+        """Use an open ledger, with a release that supports protocol versions up to ``newest_version``.
 
         Raises:
             ProgramTooOldError: the ledger already uses a newer one.
@@ -74,7 +74,7 @@ class Chain:
         self.genesis = genesis
         self.newest_version = newest_version
         self.releases = dict(enumerate(FIRST_PROGRAMS))
-        """A release that supports each protocol version, as far as this program or its peers know one."""
+        """A release that supports each protocol version, as far as this release or its peers know one."""
         self._metrics = metrics
         self.left_out: str | None = None
         """Why this node's newest blocks are invalid, if a reopening has left them out."""
@@ -122,7 +122,7 @@ class Chain:
         """Return the header of the next block with these transactions.
 
         Raises:
-            ProgramTooOldError: this program does not support the block's protocol version.
+            ProgramTooOldError: this release does not support the block's protocol version.
         """
         head = self.head
         return Header(
@@ -147,7 +147,7 @@ class Chain:
 
         Raises:
             BlockInvalidError: names the rule that the block breaks.
-            ProgramTooOldError: this program does not support the block's protocol version.
+            ProgramTooOldError: this release does not support the block's protocol version.
         """
         self._known(version_at(self.ledger.state, header.time_ms))
         check_block(header, transactions, self.ledger, self.genesis)
@@ -156,7 +156,7 @@ class Chain:
         """Compute what the block changes in the state, without changing it.
 
         Raises:
-            ProgramTooOldError: this program does not support the block's protocol version.
+            ProgramTooOldError: this release does not support the block's protocol version.
         """
         self._known(header.version)
         return execute_block(header, transactions, self.ledger, self.genesis)
@@ -167,7 +167,7 @@ class Chain:
         return version
 
     def foresee(self, waiting: Sequence[Transaction], time_ms: int) -> StateReader:
-        """Return the state after a block of this time with these pending calls."""
+        """Simulate the state after a block of this time with these pending transactions."""
         included = select(waiting, self.ledger, self.genesis, time_ms).included
         if not included:
             return self.ledger.state

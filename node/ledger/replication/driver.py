@@ -1,7 +1,7 @@
-"""Takes a block through agreement: runs the consensus engine, and does the work that the engine asks for.
+"""Takes a block through consensus: runs the engine, and does the work that the engine asks for.
 
-Start with ``Driver``. It passes events to the engine, and carries out the effects in order. ``Proposer`` drafts a
-block, ``Bodies`` finds its transactions, and ``InFlight`` checks and executes it.
+Start with ``ConsensusDriver``. It passes events to the engine, and carries out the effects in order. ``BlockProposer``
+drafts a block, ``BlockBodyFetcher`` finds its transactions, and ``InFlightBlocks`` checks and executes it.
 
 One task owns engine, chain and vote log. A persist returns only after the data is on disk, so every later effect can
 rely on it.
@@ -61,14 +61,17 @@ log = logging.getLogger("caretrace.replication")
 
 HOLD_MS = 10
 BUSY_MS = 60
-# With so many calls in a block and behind it, several people are at work. The next block then waits for more:
-# twice as long as that block has taken, so a quick network stays quick. The groups of one chart are no crowd.
+# With this many transactions in a block and behind it, several clients are active (a "crowd"). The next block then
+# waits for more: twice as long as that block took, so a fast network stays fast. Transactions with several records of
+# one chart do not count.
 CROWD_CALLS = 8
 CROWD_HOLD_MS_MAX = 100
 IDLE_PATIENCE_MS = 10_000
-# From a draft to its commit. Urgent calls wait for the block in flight, and the timeout is four times the usual time.
+# From a draft to its commit. Urgent transactions wait for the block in flight, and the timeout is four times the usual
+# time.
 BLOCK_TARGET_MS = 350
-# Backups watch this many pending calls (``Neglect``), also those of 0.5.0. They would blame a primary for fewer.
+# Backups watch this many pending transactions (``CensorshipMonitor``), also those of 0.5.0. They would blame a primary
+# for fewer.
 BLOCK_CALLS_MIN = 200
 
 
@@ -76,9 +79,9 @@ class Proposer:
     """Drafts the block that the engine asks for, once there is work.
 
     After a pause, a new transaction is proposed at once. While blocks follow each other, the primary waits for a short
-    time, so that more transactions share the cost of a block. It waits longer for a crowd's calls, unless one is urgent
-    or belongs to an emergency. It takes as many calls as fit into ``BLOCK_TARGET_MS``, judging by its last full one.
-    Urgent calls, emergencies and reads are taken beyond that.
+    time, so that more transactions share the cost of a block. It waits longer for a crowd's transactions, unless one is
+    urgent or belongs to an emergency. It takes as many transactions as fit into ``BLOCK_TARGET_MS``, judging by its
+    last full one. Urgent transactions, emergencies and reads are taken beyond that.
     """
 
     def __init__(self, name: str, chain: Chain, mempool: Mempool, wall_ms: Callable[[], int]) -> None:
@@ -97,7 +100,7 @@ class Proposer:
         self._drafted: tuple[Sequence[Transaction], int] | None = None
 
     def want(self, draft: Draft) -> None:
-        """Note that the engine may propose a block in this view, at this height."""
+        """Record that the engine may propose a block in this view, at this height."""
         self._wanted = draft
 
     @property
@@ -264,18 +267,18 @@ class Bodies:
                 continue
             except BodiesError as error:
                 # An honest peer only has transactions that it has verified. Drop everything that this one sent.
-                self._network.drop(holder, f"gave wrong bodies: {error}")
+                self._network.drop(holder, f"sent invalid transactions for a proposal: {error}")
                 continue
             self._metrics.bodies_fetched.inc(len(missing))
             await trio.lowlevel.checkpoint()
         if any(leaf not in found for leaf in leaves):
-            raise BodiesError("no member gave the bodies of the proposal")
+            raise BodiesError("no peer sent the transactions of the proposal")
         return [found[leaf] for leaf in leaves]
 
     def _take(self, envelopes: Sequence[bytes], wanted: set[bytes], found: dict[bytes, Transaction]) -> None:
         new = {leaf: envelope for envelope in envelopes if (leaf := envelope_leaf(envelope)) not in found}
         if not wanted.issuperset(new):
-            raise BodiesError("a body came that nobody asked for")
+            raise BodiesError("received a transaction that is not in the proposal")
         try:
             taken = {leaf: decode_transaction(envelope, leaf) for leaf, envelope in new.items()}
             self._verify(taken.values())
@@ -287,7 +290,7 @@ class Bodies:
         try:
             leaves = LEAVES.decode(payload)
         except DecodeError as error:
-            raise PeerFaultError(f"asked for bodies malformedly: {error}") from None
+            raise PeerFaultError(f"sent a malformed request for transactions: {error}") from None
         envelopes: list[bytes] = []
         size_bytes = 0
         # Attack: a peer asks for the same transaction many times, or for more than a block can hold, to fill our
@@ -301,11 +304,11 @@ class Bodies:
 
 
 def decode_bodies(data: bytes) -> tuple[bytes, ...]:
-    """Decode the envelopes that come with a proposal or an answer."""
+    """Decode the envelopes that come with a proposal or a response."""
     try:
         return BODIES.decode(data)
     except DecodeError as error:
-        raise BodiesError(f"malformed bodies: {error}") from None
+        raise BodiesError(f"malformed list of transactions: {error}") from None
 
 
 # --- Checking and executing it ----------------------------------------------------------------------------------------
@@ -443,7 +446,7 @@ EngineMaker = Callable[[Epochs], Engine]
 def engine_maker(name: str, genesis: Genesis, node_seed: bytes, sealed_epoch: int | None = None) -> EngineMaker:
     """Return a function that creates a member's engine for the newest epoch. ``node_seed`` is its secret voting key.
 
-    In ``sealed_epoch``, the engine only follows, because its organisation ends this epoch by a reopening.
+    In ``sealed_epoch``, the engine does not vote, because its organisation ends this epoch by a reopening.
     """
     node_key, rotation_blocks = public_key_of(node_seed), genesis.parameters.rotation_blocks
 
@@ -528,10 +531,10 @@ class StoredVotes:
             self._vote_log.truncate([_RECORD + record for record in records], height)
 
     def end_epoch(self, height: int) -> None:
-        """Note that the block at ``height`` ended an epoch. The engine of that epoch no longer does this.
+        """Record that the block at ``height`` ended an epoch. The engine of that epoch no longer does this.
 
-        Without this note, a node that loses its ledger now would vote too early while it fetches blocks again. And the
-        votes of the next epoch would look as if the ledger had been restored from an older copy.
+        Without this record, a node that loses its ledger now would vote too early while it fetches blocks again. And
+        the votes of the next epoch would look as if the ledger had been restored from an older copy.
         """
         self.truncate([entry[1:] for entry in self._stored if entry[:1] == _RECORD], height)
 
@@ -550,7 +553,7 @@ class Listeners:
         primary_changed: a view was entered, or the turn has passed to the next validator.
         agreed: consensus has committed a block here, at this time (monotonic, in milliseconds).
         accused: a member has signed contradicting votes.
-        confirmed: the height that the read with this number has to wait for.
+        confirmed: the height that the read with this nonce has to wait for.
         reopened: a reopening has started the next epoch with other validators.
         fetching_observers: returns the peers that need no proposals and votes.
     """
@@ -577,7 +580,7 @@ VOTE_CHANNEL, BLOCK_CHANNEL = "vote", "block"
 
 
 class Driver:
-    """Runs the engine."""
+    """Runs the consensus engine: feeds it events and timers, and carries out its effects."""
 
     def __init__(
         self,
@@ -591,7 +594,7 @@ class Driver:
         metrics: Metrics,
         wall_ms: Callable[[], int],
     ) -> None:
-        """Store the parts; nothing happens before ``run``. ``make_engine`` creates the engine of each epoch."""
+        """Store the components; nothing happens before ``run``. ``make_engine`` creates the engine of each epoch."""
         self._make_engine = make_engine
         self.engine = make_engine(chain.ledger.epochs)
         self._chain = chain
@@ -700,7 +703,7 @@ class Driver:
         self.post(engine.PeerConnected(peer))
 
     def work_arrived(self) -> None:
-        """Note that the mempool has grown. That matters only if it was empty, or if a block may be drafted now."""
+        """Record that the mempool has grown. That matters only if it was empty, or if a block may be drafted now."""
         if not self._was_waiting or self._proposer.is_wanted:
             self._wake.set()
 
@@ -714,7 +717,7 @@ class Driver:
             return False
         execution = self._chain.execute(header, transactions)
         if execution.result.digest() != certificate.result:
-            raise DivergedError(f"block {header.height} gives another result here than the quorum certified")
+            raise DivergedError(f"block {header.height} has a different result here than the quorum certified")
         running = self.engine
         self._commit(header, transactions, execution, certificate)
         if self.engine is running:
@@ -809,12 +812,12 @@ class Driver:
 
     def _accuse(self, effect: engine.Accuse) -> None:
         first, second = effect.first.hex(), effect.second.hex()
-        log.warning("%s signed two different statements: %s and %s", effect.member, first, second)
+        log.warning("%s signed two conflicting votes: %s and %s", effect.member, first, second)
         self._listeners.accused(effect)
 
     def _halt(self, effect: engine.Halt) -> None:
         self.halted = effect.reason
-        log.error("this node votes no more and only follows: %s", effect.reason)
+        log.error("this node is non-voting: %s", effect.reason)
 
     def _persist(self, effect: engine.Persist) -> None:
         bodies = self._in_flight.transactions(effect.bodies_of) if effect.bodies_of is not None else ()
@@ -865,7 +868,7 @@ def _at_s(at_ms: int) -> float:
 
 
 CONFIRM_S = 10.0
-# Ask again after this time, because a question may be lost, or its epoch may end.
+# Ask again after this time, because a request may be lost, or its epoch may end.
 ASK_AGAIN_S = 1.0
 HANDOVER_LOOK_EVERY_S = 0.01
 HANDOVER_LOOKS_MAX = 200
@@ -878,7 +881,7 @@ class Reads:
     """
 
     def __init__(self, chain: Chain, driver: Driver, new_number: Callable[[], bytes]) -> None:
-        """``new_number`` returns 16 bytes that it has never returned before."""
+        """``new_number`` returns a nonce: 16 bytes that it has never returned before."""
         self._chain = chain
         self._driver = driver
         self._new_number = new_number
@@ -943,4 +946,4 @@ async def hand_over(driver: Driver, name: str) -> None:
         if driver.engine.primary != name:
             break
         await trio.sleep(HANDOVER_LOOK_EVERY_S)
-    log.info("%s leads now", driver.engine.primary)
+    log.info("%s is now the leader", driver.engine.primary)

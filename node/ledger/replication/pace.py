@@ -1,4 +1,4 @@
-"""Sizes a block or an answer by how long the last one took."""
+"""Sizes a block or a response by how long the last one took."""
 
 
 class Pace:
@@ -12,6 +12,6 @@ class Pace:
         self.size = least
 
     def took(self, size: int, took_ms: int) -> None:
-        """Note how long something of this size took."""
+        """Record how long something of this size took."""
         fitting = size * self._target_ms // max(1, took_ms)
         self.size = max(self._least, min(fitting, 2 * self.size, self._most))

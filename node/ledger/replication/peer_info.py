@@ -1,4 +1,4 @@
-"""What nodes tell each other about themselves: whether they vote, their program, their address and their run.
+"""What nodes tell each other about themselves: whether they vote, their release, their address and their run id.
 
 None of this has an effect on the ledger.
 """
@@ -73,7 +73,7 @@ class Presences:
 
     @property
     def followers(self) -> frozenset[str]:
-        """The peers whose last answer was that they do not vote. Older programs do not answer."""
+        """The peers whose last response was that they do not vote. Older releases do not answer."""
         return frozenset(self._followers)
 
     @property
@@ -121,10 +121,10 @@ class Presences:
         return encode(Presence(self._votes(), self._wall_ms()))
 
 
-# --- Programs ---------------------------------------------------------------------------------------------------------
+# --- Releases ---------------------------------------------------------------------------------------------------------
 
 
-PROGRAM_SERVICE = "program"
+PROGRAM_SERVICE = "program"  # The service that tells a peer's release.
 PROGRAM_RETRY_S = 10.0
 
 
@@ -141,9 +141,9 @@ _FIRST_PROGRAM = Program(FIRST_PROGRAMS[0], 0)
 
 
 class Programs:
-    """Tells the peers which program this node runs, and asks for theirs.
+    """Tells the peers which release this node runs, and asks for theirs.
 
-    Operators can see the answers before they vote for an upgrade.
+    Operators can see the responses before they vote for an upgrade.
     """
 
     def __init__(self, own: Program, chain: Chain, network: Carrier) -> None:
@@ -161,7 +161,7 @@ class Programs:
         self._network.on_connected(self._on_connected)
 
     def of(self, peer: str) -> Program | None:
-        """Return the program that a peer ran when it last connected; None if it has not answered yet."""
+        """Return the release that a peer ran when it last connected; None if it has not answered yet."""
         return self._known.get(peer)
 
     async def run(self) -> None:
@@ -188,10 +188,10 @@ class Programs:
                 return
             program = _FIRST_PROGRAM
         except RequestError as error:
-            log.debug("%s did not say which program it runs: %s", peer, error)
+            log.debug("%s did not say which release it runs: %s", peer, error)
             return
         except DecodeError as error:
-            self._network.drop(peer, f"sent a malformed program version: {error}")
+            self._network.drop(peer, f"sent a malformed release version: {error}")
             return
         self._unasked.discard(peer)
         program = Program(program.release, supported_version(program.release, program.newest_version))
@@ -299,7 +299,7 @@ class AddressBook:
         former = self._moves.get(self._name)
         number = former.stated.number + 1 if former and former.is_valid(self._chain_id, own.node_key) else 1
         stated = NodeAddress(self._chain_id, self._name, number, self._advertised)
-        log.info("tells the members that this node is now at %s", ", ".join(self._advertised))
+        log.info("announcing to the members that this node is now at %s", ", ".join(self._advertised))
         self._take([sign_address(self._seed, stated)])
 
     def _take(self, moves: Iterable[SignedAddress]) -> None:
@@ -328,7 +328,7 @@ class AddressBook:
         try:
             answer = await self._network.request(peer, ADDRESS_SERVICE, self._encoded(), REQUEST_TIMEOUT_S)
         except RequestRefusedError as error:
-            if str(error) != NO_SUCH_SERVICE:  # Older programs do not have this service.
+            if str(error) != NO_SUCH_SERVICE:  # Older releases do not have this service.
                 self._unasked.add(peer)
             return
         except RequestError as error:
@@ -369,7 +369,7 @@ def _load_moves(file: Path) -> tuple[SignedAddress, ...]:
     except FileNotFoundError:
         return ()
     except DecodeError as error:
-        log.warning("%s is damaged (%s): the other members have what it held", file, error)
+        log.warning("%s is damaged (%s): the addresses will be fetched from the other members", file, error)
         return ()
 
 
@@ -456,7 +456,7 @@ class Twins:
                 await self._network.request(peer, RUN_SERVICE, encode(RivalRuns(rivals)), REQUEST_TIMEOUT_S)
         except RequestError as error:
             # Releases up to 0.4.0 do not have this service.
-            log.debug("%s did not name its run: %s", peer, error)
+            log.debug("%s did not send its run id: %s", peer, error)
 
     def _note(self, peer: str, run_id: bytes) -> tuple[Run, ...]:
         """Remember a peer's run. If an earlier run has returned, return it and the run that it has replaced."""
@@ -474,7 +474,7 @@ class Twins:
         try:
             others = [each for each in RIVAL_RUNS.decode(payload).runs if each.id != self._run_id]
         except DecodeError as error:
-            self._network.drop(peer, f"sent malformed runs: {error}")
+            self._network.drop(peer, f"sent malformed run ids: {error}")
             return self._run_id
         if others:
             host = others[0].host or "an unknown address"

@@ -70,7 +70,7 @@ log = logging.getLogger("caretrace.snapshot")
 
 HELD_MAX = 2
 FRESH_S = 20.0
-# Longer than one answer can take on the slowest line.
+# Longer than one response can take on the slowest network link.
 IDLE_S = 300.0
 AGE_S_MAX = 900.0
 # A large state needs longer, so a snapshot is kept one more second for each MiB that was sent.
@@ -96,7 +96,7 @@ class Snapshots:
     """Serves the state in parts to peers that lack it, and old blocks to peers that started from a snapshot.
 
     A peer gets the snapshot of one height. This node keeps at most ``HELD_MAX`` of them, and each expires. One costs
-    128 KiB for hashes, and the space for the old values in LevelDB. A separate thread reads one answer at a time, so
+    128 KiB for hashes, and the space for the old values in LevelDB. A separate thread reads one response at a time, so
     that consensus continues.
     """
 
@@ -141,7 +141,7 @@ class Snapshots:
         request = _decoded(PARTS_REQUEST, payload)
         held = self._snapshot_at(request.height)
         if any(part >= held.part_count for part in request.parts):
-            raise PeerFaultError("asked for a part that no state of this network has")
+            raise PeerFaultError("requested a snapshot part that does not exist")
 
         def read() -> list[Part]:
             parts: list[Part] = []
@@ -180,7 +180,7 @@ class Snapshots:
     async def _history(self, _peer: str, payload: bytes) -> bytes:
         request, ledger = _decoded(HISTORY_REQUEST, payload), self._chain.ledger
         if not ledger.history_from <= request.height <= ledger.head.height:
-            raise RequestRefusedError("that block is not here")
+            raise RequestRefusedError("this node does not store that block")
 
         def read() -> list[bytes]:
             blocks: list[bytes] = []
@@ -198,7 +198,7 @@ class Snapshots:
     def _snapshot_at(self, height: int) -> HeldSnapshot:
         held = self._held.get(height)
         if held is None:
-            raise RequestRefusedError("the state of that height is held no more")
+            raise RequestRefusedError("the snapshot of that height is no longer available")
         held.used_at = trio.current_time()
         return held.snapshot
 
@@ -210,7 +210,7 @@ def _decoded(form: Form[T], payload: bytes) -> T:
     try:
         return form.decode(payload)
     except DecodeError as error:
-        raise PeerFaultError(f"asked for a snapshot malformedly: {error}") from None
+        raise PeerFaultError(f"sent a malformed snapshot request: {error}") from None
 
 
 # --- Fetching ---------------------------------------------------------------------------------------------------------
@@ -227,7 +227,8 @@ REQUEST_TIMEOUT_S = 20.0
 OFFER_TIMEOUT_S = 5.0
 OFFERS_WITHIN_S = 5.0
 OFFERS_AGAIN_S = 0.25
-# Members that send at the same time. They share this node's line, and on a slow one more of them would all time out.
+# Members that send at the same time. They share this node's network link, and on a slow one more of them would all time
+# out.
 SENDERS_MAX = 4
 # No more members are asked once there are this many offers, and f + 1.
 OFFERS_ENOUGH = 8
@@ -306,7 +307,7 @@ class StateFetch:
                 done = await self._fetch_into(arriving)
         except* DatabaseCorruptError as group:
             # The new copy is damaged, not the ledger. Otherwise the node would move the ledger to quarantine.
-            log.error("the fetched part of the state is damaged on disk, so it is fetched again: %s", group.exceptions)
+            log.error("the downloaded snapshot is damaged on disk, so it is fetched again: %s", group.exceptions)
             shutil.rmtree(self._folder)
         finally:
             self.progress = None
@@ -323,17 +324,17 @@ class StateFetch:
             newest = max(choice, key=lambda offer: offer.header.height)
             if newest.header.height <= self._chain.head.height:
                 return False
-            log.info("takes the state of block %d from %s", newest.header.height, ", ".join(sorted(offers)))
+            log.info("fetching the snapshot of block %d from %s", newest.header.height, ", ".join(sorted(offers)))
             await trio.to_thread.run_sync(arriving.begin, newest)
             before = len(arriving.missing)
             await self._fetch_parts(arriving, offers)
             if not arriving.missing and await self._fetch_seen(arriving, offers):
                 arriving.finish(self._chain.genesis, self._genesis_state, self._chain.ledger.vote_log_key)
-                log.info("the state of block %d is here, whole and checked", newest.header.height)
+                log.info("the snapshot of block %d is complete and verified", newest.header.height)
                 return True
             fruitless = 0 if len(arriving.missing) < before else fruitless + 1
             await trio.sleep(ROUND_PAUSE_S)
-        log.warning("no member can send the state now")
+        log.warning("no member can send a snapshot now")
         return False
 
     async def _offers(self) -> dict[str, Foundation] | None:
@@ -362,9 +363,9 @@ class StateFetch:
             offer = FOUNDATION.decode(await self._network.request(peer, SNAPSHOT_SERVICE, b"", OFFER_TIMEOUT_S))
             check_foundation(offer, self._chain.genesis)
         except RequestError as error:
-            log.info("%s offers no state: %s", peer, error)
+            log.info("%s offers no snapshot: %s", peer, error)
         except (DecodeError, SnapshotError) as error:
-            self._network.drop(peer, f"offered an invalid state: {error}")
+            self._network.drop(peer, f"offered an invalid snapshot: {error}")
         else:
             offers[peer] = offer
 
@@ -401,17 +402,17 @@ class StateFetch:
                 given = asked[: len(answer)]
                 self._report_progress(arriving)
             except RequestError as error:
-                log.info("%s does not give parts of the state: %s", peer, error)
+                log.info("%s did not send snapshot parts: %s", peer, error)
                 self._slow.add(peer)
                 return
             except (DecodeError, SnapshotError) as error:
-                self._network.drop(peer, f"gave wrong parts of the state: {error}")
+                self._network.drop(peer, f"sent invalid snapshot parts: {error}")
                 return
             finally:
                 parts.give_back(asked, given)
 
     async def _ask_parts(self, peer: str, height: int, asked: Sequence[int]) -> Sequence[Part]:
-        """Ask for parts. A part that is too large for one answer takes several.
+        """Ask for parts. A part that is too large for one response takes several.
 
         Attack: somebody chooses the names of their entries so that all belong to one part.
         """
@@ -420,12 +421,12 @@ class StateFetch:
             request = encode(PartsRequest(height, begun[-1][0] if begun else bytes(32), tuple(asked)))
             answer = PARTS.decode(await self._network.request(peer, PARTS_SERVICE, request, REQUEST_TIMEOUT_S))
             if not 0 < len(answer) <= len(asked):
-                raise SnapshotError("gave as many parts as nobody asked for")
+                raise SnapshotError("the response has no parts, or more than requested")
             begun += answer[0]
             if size_of(answer[0]) < PARTS_BYTES_MAX:
                 return (begun, *answer[1:])
             if size_of(begun) > PART_BYTES_MAX:
-                raise SnapshotError("a part has no end")
+                raise SnapshotError("a part exceeds the size limit")
             asked = asked[:1]
 
     async def _fetch_seen(self, arriving: Arriving, offers: Mapping[str, Foundation]) -> bool:
@@ -438,15 +439,15 @@ class StateFetch:
                     request = encode(SeenRequest(height, *arriving.last_seen))
                     answer = SEEN.decode(await self._network.request(peer, SEEN_SERVICE, request, REQUEST_TIMEOUT_S))
                     if not answer:
-                        raise SnapshotError("lists of seen ids are left out")
+                        raise SnapshotError("lists of seen transaction ids are missing")
                     await trio.to_thread.run_sync(arriving.add_seen, answer)
             except RequestError as error:
-                log.info("%s does not give the seen ids: %s", peer, error)
+                log.info("%s did not send the seen transaction ids: %s", peer, error)
                 self._slow.add(peer)
             except (DecodeError, SnapshotError) as error:
                 # It is unknown which ids this member left out, so start again with the next member.
                 arriving.drop_seen()
-                self._network.drop(peer, f"gave wrong lists of seen ids: {error}")
+                self._network.drop(peer, f"sent invalid lists of seen transaction ids: {error}")
             else:
                 return True
         return False
@@ -456,7 +457,7 @@ class StateFetch:
         here, of = arriving.part_counts
         self.progress = (here, of)
         if had is None or here // LOG_EVERY_PARTS != had[0] // LOG_EVERY_PARTS:
-            log.info("the state: %d of %d parts", here, of)
+            log.info("snapshot download: %d of %d parts", here, of)
 
 
 # --- Fetching the blocks below a snapshot -----------------------------------------------------------------------------
@@ -495,7 +496,7 @@ class History:
         """Fetch until the history is complete."""
         ledger = self._chain.ledger
         if not self._is_whole():
-            history_log.info("history from block %d on is here; what is below is fetched", ledger.history_from)
+            history_log.info("history is stored from block %d on; fetching the older blocks", ledger.history_from)
         while not self._is_whole():
             gained = False
             for peer in self._network.statuses():
@@ -512,7 +513,7 @@ class History:
         return ledger.header(ledger.history_from).time_ms < ledger.head.header.time_ms - self._history_days * DAY_MS
 
     async def _fetch_from(self, peer: str) -> bool:
-        """Store the blocks of one peer's answer. Return whether it had any."""
+        """Store the blocks of one peer's response. Return whether it had any."""
         ledger, before = self._chain.ledger, self._chain.ledger.history_from
         began = trio.current_time()
         try:
@@ -523,9 +524,9 @@ class History:
                     self._take(block)
                     await trio.lowlevel.checkpoint()
         except RequestError as error:
-            history_log.debug("%s does not give history: %s", peer, error)
+            history_log.debug("%s did not send historical blocks: %s", peer, error)
         except (DecodeError, HistoryMismatchError) as error:
-            self._network.drop(peer, f"gave a wrong block of the past: {error}")
+            self._network.drop(peer, f"sent an invalid historical block: {error}")
         if ledger.history_from < before:
             await self._rest(trio.current_time() - began)
         return ledger.history_from < before
@@ -537,7 +538,7 @@ class History:
         add_below(ledger, past.block, ids, trail_of(past.transactions, past.outcomes))
         height = past.block.header.height
         if height % LOG_EVERY_BLOCKS == 0 or height == 1:
-            history_log.info("history from block %d on is here", height)
+            history_log.info("history is stored from block %d on", height)
 
     async def _rest(self, worked_s: float) -> None:
         ledger, now = self._chain.ledger, trio.current_time()
@@ -575,8 +576,8 @@ async def _request_block(
 class PastBlocks:
     """Finds transactions in blocks of other members, and keeps their receipts for a while.
 
-    A node lacks old blocks if it removed them (``Pruning``), or while it fetches its history. The ledger's state names
-    what an old block created, such as a record, but only the block has the transaction.
+    A node lacks old blocks if it removed them (``HistoryPruner``), or while it fetches its history. The ledger's state
+    names what an old block created, such as a record, but only the block has the transaction.
     """
 
     def __init__(self, chain: Chain, network: Carrier) -> None:
@@ -611,9 +612,9 @@ class PastBlocks:
                 epochs = self._chain.ledger.epochs
                 past = await _request_block(self._network, peer.name, height, None, epochs, READER_TIMEOUT_S)
             except RequestError as error:
-                history_log.debug("%s does not give block %d: %s", peer.name, height, error)
+                history_log.debug("%s did not send block %d: %s", peer.name, height, error)
             except (DecodeError, HistoryMismatchError) as error:
-                self._network.drop(peer.name, f"gave a wrong block of the past: {error}")
+                self._network.drop(peer.name, f"sent an invalid historical block: {error}")
             else:
                 self._blocks[height] = past
                 if len(self._blocks) > BLOCKS_KEPT_MAX:

@@ -1,4 +1,4 @@
-"""The calls that a node submits by itself: portions of an enrolment, taking a seat, and evidence of double votes."""
+"""Transactions that a node submits by itself: study enrolment, accepting the validator role, equivocation evidence."""
 
 import logging
 import math
@@ -23,7 +23,7 @@ from node.ledger.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, Enrol
 from node.ledger.execution.includable import Rejection, Submit
 from node.ledger.replication.chain import Chain, NewBlock
 
-# If any member could submit a call, they take turns of this length.
+# If any member could submit a transaction, they take turns of this length.
 TURN_S = 3.0
 LOOK_EVERY_S = 0.5
 LIFETIME_S = 60
@@ -99,7 +99,7 @@ class Enrolments:
         envelopes = [self._sign(not_after_s, "study.enrol", portion)[1] for portion in portions]
         for portion, answer in zip(portions, await self._submit(envelopes), strict=True):
             if isinstance(answer, Rejection):
-                log.warning("portion %d of an enrolment was not taken: %s", portion.page, answer.detail)
+                log.warning("batch %d of a study's enrolment was rejected: %s", portion.page, answer.detail)
 
 
 def turn_to_enrol(state: StateReader, name: str, study: bytes) -> int:
@@ -113,17 +113,17 @@ def turn_to_enrol(state: StateReader, name: str, study: bytes) -> int:
     return (members.index(name) - first) % len(members)
 
 
-# --- Taking a validator's seat ----------------------------------------------------------------------------------------
+# --- Accepting the validator role -------------------------------------------------------------------------------------
 
 
 SEAT_LOOK_EVERY_S = 1.0
 
 
 class Seats:
-    """Watches the state for a seat or new officers of this member, and submits ``network.take_seat``.
+    """Submits ``network.take_seat`` when this member is offered the validator role, or has new officers.
 
     It does so as soon as this node has all blocks and can vote. So a node that is switched off never raises the quorum.
-    The same call puts the new first officer into the validator set when the week for objections is over.
+    The same transaction puts the new first officer into the validator set when the week for objections is over.
     """
 
     def __init__(
@@ -153,7 +153,7 @@ class Seats:
             self._wake.set()
 
     async def run(self) -> None:
-        """Submit the call whenever it is due, until cancelled."""
+        """Submit the transaction whenever it is due, until cancelled."""
         if self._due_ms() is not None:
             # The engine, which knows the others' heights, starts at the same moment as this task.
             await trio.sleep(SEAT_LOOK_EVERY_S)
@@ -164,7 +164,7 @@ class Seats:
                 await self._wake.wait()
 
     async def _step(self, due_ms: int | None) -> float:
-        """Submit the call if it is due. Return the seconds until the next look, unless the state changes earlier."""
+        """Submit the transaction if it is due. Return the seconds until the next check, unless the state changes."""
         if due_ms is None:
             return math.inf
         if due_ms > self._wall_ms():
@@ -174,11 +174,11 @@ class Seats:
         _, envelope = self._sign(self._wall_ms() // 1000 + LIFETIME_S, "network.take_seat", TakeSeat())
         (answer,) = await self._submit([envelope])
         if isinstance(answer, Rejection):
-            log.warning("cannot take the seat yet: %s", answer.detail)
+            log.warning("cannot accept the validator role yet: %s", answer.detail)
         return LIFETIME_S
 
     def _due_ms(self) -> int | None:
-        """Return the time from which the ledger accepts the call; None if nothing is pending."""
+        """Return the time from which the ledger accepts the transaction; None if nothing is pending."""
         state = self._chain.ledger.state
         member = MEMBERS.get(state, self._name)
         if member is None or not member.roles:
@@ -191,7 +191,7 @@ class Seats:
     def _is_ready(self) -> bool:
         member, heights = MEMBERS.get(self._chain.ledger.state, self._name), self._heights().values()
         assert member is not None, "only members have a seat"
-        # Attack: one validator reports a height that does not exist, so that this node never takes its seat.
+        # Attack: one validator reports a height that does not exist, so that this node never becomes a validator.
         is_level = bool(heights) and self._chain.head.header.height >= median_low(heights)
         return is_level and self._can_vote(member.node_key)
 
@@ -240,7 +240,7 @@ class Accusations:
             verify_evidence(evidence, self._chain.genesis.chain_id)
         except EvidenceError as error:
             # The member's key was replaced in this epoch, but an old key signed the votes.
-            log.warning("what %s signed is no evidence any more: %s", accusation.member, error)
+            log.warning("the conflicting votes of %s are no longer valid evidence: %s", accusation.member, error)
             return
         name = evidence_id(key, first.height)
         if name not in self._pending and len(self._pending) < REPORTS_PENDING_MAX:
@@ -269,9 +269,9 @@ class Accusations:
             _, envelope = self._sign(self._wall_ms() // 1000 + REPORT_LIFETIME_S, "network.evidence", report.evidence)
             (answer,) = await self._submit((envelope,))
             if isinstance(answer, Rejection):
-                log.error("the evidence against %s was not taken: %s", report.member, answer.detail)
+                log.error("the evidence against %s was rejected: %s", report.member, answer.detail)
             else:
-                log.warning("reported that %s signed two different statements: %s", report.member, answer.hex())
+                log.warning("reported that %s signed two conflicting votes: %s", report.member, answer.hex())
 
 
 def turn_to_report(validators: ValidatorSet, name: str, accused: str, evidence: bytes) -> int:

@@ -2,10 +2,10 @@
 
 A client's transaction goes to the primary at once, over a direct stream, or to all validators if the primary cannot be
 reached. If it is still pending a moment later, all validators get it, so that a primary cannot hide it. Transactions
-that blocks keep leaving out are sent again (``Neglect``), ahead of the ordinary queues. Observers get only urgent
-calls, which their custodians respect while they are pending.
+that blocks keep leaving out are sent again (``CensorshipMonitor``), ahead of the ordinary queues. Observers get only
+urgent transactions, which their custodians respect while they are pending.
 
-To accept a call is a promise. The node stores it, takes it up again after a restart, and repeats it until it is
+The node stores each transaction that it accepts, reloads it after a restart, and resends it until it is
 committed or no block can include it (docs/adr/0053).
 """
 
@@ -55,13 +55,13 @@ VERIFY_CHUNK = 50  # Other tasks wait while one chunk is checked.
 QUEUED_ENVELOPES_MAX = 20_000
 OVERDUE_ENVELOPES_MAX = 200
 REPEAT_EVERY_S = 5.0  # A transaction that stays next for a block is sent again after this time.
-RESUME_EVERY_S = 2.0  # After a start, retry the stored calls that cannot be judged yet.
+RESUME_EVERY_S = 2.0  # After a start, retry the stored transactions that cannot be judged yet.
 SWEEP_EVERY_S = 1.0  # Drop the oldest transactions if no block can include them.
 SWEEP_TRANSACTIONS = 200
-SET_BACK_S_MAX = 300  # If the clock is set back by less, all accepted calls keep waiting.
+SET_BACK_S_MAX = 300  # If the clock is set back by less, all accepted transactions keep waiting.
 RECENT_LEAVES_MAX = 5_000
-# Bulk work is refused while more of this node's calls are pending than were committed in this time: it would wait
-# longer than that.
+# Bulk work is refused while more of this node's transactions are pending than were committed in this time: it would
+# wait longer than that.
 BULK_WAIT_MS_MAX = 2_000
 PENDING_ALWAYS_ALLOWED = 500
 # Any other refusal may come from a full mempool, a wrong clock, or a ledger that is still behind.
@@ -96,7 +96,7 @@ class Intake:
         self._work_arrived: Callable[[], None] = lambda: None
         self._primary = primary
         self.on_accepted: Callable[[bytes], None] = lambda _: None
-        """Gets the id of the first pending call in each request of a client."""
+        """Gets the id of the first pending transaction in each request of a client."""
         # One queue for each sender, so that a peer that floods this node delays only its own transactions. Those that
         # it reports as overdue have a short queue of their own.
         self._queues: dict[tuple[str, bool], deque[bytes]] = {}
@@ -110,7 +110,7 @@ class Intake:
         self._recent = self._less_recent = set[bytes]()
         self._oldest_at_last_sweep: bytes | None = None
         self._arriving_count = 0
-        # The time of recent commits, and how many of this node's calls each had.
+        # The time of recent commits, and how many of this node's transactions each had.
         self._commits: deque[tuple[int, int]] = deque(maxlen=256)
         chain.listen(self._on_commit)
         mempool.on_drop(accepted.withdraw)
@@ -159,14 +159,16 @@ class Intake:
     def refusal_of_bulk(self, envelopes: Sequence[bytes] = ()) -> Rejection | None:
         """Return why this node takes no bulk work now; None if it does. This checks no signature.
 
-        A batch of ``envelopes`` is no bulk work if it contains an urgent call or an emergency.
+        A batch of ``envelopes`` is no bulk work if it contains an urgent transaction or an emergency.
         """
         now_ms, pending = self._wall_ms(), len(self._accepted.calls) + self._arriving_count
         committed = sum(count for at_ms, count in self._commits if 0 <= now_ms - at_ms < BULK_WAIT_MS_MAX)
         if pending < max(PENDING_ALWAYS_ALLOWED, committed) or any(map(self._is_pressing, envelopes)):
             return None
         self._metrics.admissions_refused.inc(len(envelopes))
-        return Rejection(MempoolFullError.code, f"{pending} calls of this node are pending, so bulk work has to wait")
+        return Rejection(
+            MempoolFullError.code, f"{pending} transactions of this node are pending, so bulk work has to wait"
+        )
 
     def _is_pressing(self, envelope: bytes) -> bool:
         try:
@@ -184,9 +186,9 @@ class Intake:
         self._work_arrived()
 
     async def _resume(self) -> None:
-        """Make the calls pending again that were accepted before this start. Retry those that cannot be judged yet."""
+        """Admit the transactions again that were accepted before this start. Retry those that cannot be judged yet."""
         if self._accepted.skipped_bytes:
-            log.warning("%d bytes of accepted calls were torn or damaged on disk", self._accepted.skipped_bytes)
+            log.warning("%d bytes of accepted transactions were torn or damaged on disk", self._accepted.skipped_bytes)
         left = list(self._accepted.calls)
         while left:
             chunks = [left[at : at + VERIFY_CHUNK] for at in range(0, len(left), VERIFY_CHUNK)]
@@ -197,7 +199,7 @@ class Intake:
             await trio.sleep(RESUME_EVERY_S)
 
     def _resume_some(self, tx_ids: Sequence[bytes]) -> list[bytes]:
-        """Admit stored calls again, and return the ids of those that have to wait."""
+        """Admit stored transactions again, and return the ids of those that have to wait."""
         calls = self._accepted.calls
         stored = {tx_id: calls[tx_id] for tx_id in tx_ids if tx_id in calls}
         answers = dict(zip(stored, self._take(stored.values()), strict=True))
@@ -207,7 +209,7 @@ class Intake:
         return [tx_id for tx_id in codes if tx_id in calls]
 
     def _is_final(self, envelope: bytes, code: str) -> bool:
-        """Tell whether a stored call can never be committed. Only blocks prove its expiry: our clock may be wrong."""
+        """Tell whether a stored transaction can never be committed. Only block time proves expiry, not our clock."""
         if code == "tx.expired":
             return decode_transaction(envelope).body.not_after_s < self._chain.head.header.time_ms // 1000
         return code in _FINAL_REFUSALS
@@ -278,7 +280,7 @@ class Intake:
     def _decoded(self, envelope: bytes) -> Transaction | Rejection:
         transaction = admit(envelope, self._chain.genesis.chain_id, self._wall_ms() // 1000)
         if self._chain.ledger.is_replay(transaction.id, transaction.body.not_after_s):
-            return Rejection("tx.replayed", "the ledger holds this transaction already")
+            return Rejection("tx.replayed", "this transaction is already on the ledger")
         return transaction
 
     def _verified(self, transaction: Transaction) -> Transaction:
@@ -304,7 +306,7 @@ class Intake:
     def _forward(self, transactions: Sequence[Transaction]) -> None:
         """Send transactions to the primary; or to all validators, who then replace it, if it cannot be reached.
 
-        Emergencies and reads take the channel of overdue calls, so that they are not verified after all others.
+        Emergencies and reads take the channel of overdue transactions, so that they are not verified after all others.
         """
         primary = self._primary()
         if primary == self._name:
@@ -424,7 +426,7 @@ class Intake:
             before = frozenset(transaction.id for transaction in first)
 
     async def _sweep(self) -> None:
-        """Drop the oldest transactions if no block can include them, and sync the accepted calls that are left."""
+        """Drop the oldest transactions if no block can include them, and sync the remaining accepted ones."""
         while True:
             await trio.sleep(SWEEP_EVERY_S)
             # While blocks take the oldest transactions, none of them is stuck.
@@ -439,7 +441,8 @@ class Intake:
         next_ms, now_ms = self._chain.head.header.time_ms + 1, self._wall_ms()
         selection = select(oldest, self._chain.ledger, self._chain.genesis, max(next_ms, now_ms))
         dropped = list(selection.dropped)
-        # A call that was taken while the clock was far ahead would wait for days, and make this node leave every view.
+        # A transaction that was taken while the clock was far ahead would wait for days, and make this node leave every
+        # view.
         if now_ms >= next_ms:
             latest_s = now_ms // 1000 + LIFETIME_S_MAX + SET_BACK_S_MAX
             dropped += [(each, "tx.too_far_future") for each in selection.left if each.body.not_after_s > latest_s]
@@ -464,7 +467,7 @@ GRACE_MS = 1_000
 SEND_EVERY_MS = 2_000
 BLOCKS_MIN = 3
 PATIENCE_MS = 10_000
-# Stricter for urgent calls: while a revocation is held back, records can still be read.
+# Stricter for urgent transactions: while a revocation is held back, records can still be read.
 URGENT_PATIENCE_MS = 3_000
 
 
@@ -488,9 +491,9 @@ class Neglect:
 
     The block timer notices a primary that proposes nothing, but not one that only leaves out a revocation. This node
     compares each block with what an honest primary would have included
-    (``node.ledger.execution.includable.passed_over``), so a primary with more transactions than fit into a block is not
-    blamed. A transaction that was left out once is sent to all nodes again: the primary may never have received it, and
-    the others have to judge for themselves (docs/spec/pbft.md, Complaints).
+    (``node.ledger.execution.includable.find_censored_transactions``), so a primary with more transactions than fit into
+    a block is not blamed. A transaction that was left out once is sent to all nodes again: the primary may never have
+    received it, and the others have to judge for themselves (docs/spec/pbft.md, Complaints).
     """
 
     def __init__(
@@ -546,6 +549,9 @@ class Neglect:
         neglected = [each for each in passed if self._watched[each.id].is_neglected(now_ms)]
         if neglected:
             log.warning(
-                "%s leaves out transaction %s, among %d", self._judged_primary, neglected[0].id.hex(), len(neglected)
+                "primary %s leaves out transaction %s (%d in total)",
+                self._judged_primary,
+                neglected[0].id.hex(),
+                len(neglected),
             )
             self._complain(self._judged_primary)

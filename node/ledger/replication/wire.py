@@ -18,7 +18,7 @@ BATCH_BYTES_MAX = 192 * 1024
 BLOCKS_BYTES_MAX = 2 << 20
 LEAVES_MAX = 2000
 REOPENINGS_MAX = 16
-# The size of one answer. Only a single large entry, list or block may exceed it.
+# The size of one response. Only a single large entry, list or block may exceed it.
 PARTS_BYTES_MAX = 1 << 20
 HISTORY_BYTES_MAX = 512 * 1024
 
@@ -76,7 +76,7 @@ class PartsRequest(Value, frozen=True):
     """Asks for parts of the state at a height, in this order.
 
     Of the first part, only entries after the key hash ``behind`` are wanted: zeros, or the last entry received of a
-    part that was too large for one answer.
+    part that was too large for one response.
     """
 
     height: Uint
@@ -132,5 +132,5 @@ def encode_batches(envelopes: list[bytes]) -> list[bytes]:
 
 
 def size_of(part: Part) -> int:
-    """Return how much of an answer the entries of a part use. If they use all of it, the part may have more."""
+    """Return how much of a response the entries of a part use. If they use all of it, the part may have more."""
     return sum(40 + len(value) for _, value in part)
