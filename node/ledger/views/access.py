@@ -1,6 +1,7 @@
-"""Shows what came of requests to read records, and whether somebody could read a record now.
+"""Shows the results of requests to read records, and whether somebody could read a record now.
 
-``Treatment`` tells until when a practitioner may read a patient's records, and which of them they see in lists.
+``PractitionerAccess`` tells until when a practitioner may read a patient's records, and which of them they see in
+lists.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -73,23 +74,23 @@ from node.ledger.views.rendering import show_ground, show_id, show_time_ms
 
 # --- Past requests ----------------------------------------------------------------------------------------------------
 # Attack: somebody repeats denied requests until they hide everything else in the patient's trail. So repeated requests
-# are one line with their number.
+# are one entry with a count.
 
 
 ACTIONS = frozenset({"read", "serve", "emergency", "vouch", "review"})
 """The actions in a trail that are about reading; ``serve`` appears only if it was refused."""
 SAME = ("state", "actor", "action", "record", "purpose", "consent", "study", "case", "code", "practitioner", "ground")
-"""Lines repeat each other if these fields are equal."""
+"""Entries repeat each other if these fields are equal."""
 
 
 def with_export_named(line: TrailLine, patient: str | None = None) -> TrailLine:
-    """Return a line of a patient's trail; that of an export with an action of its own, as ``name_export`` does."""
+    """Return a trail entry, with the export action if it is a study's export. Other entries are unchanged."""
     is_export = (line.action, line.detail) == (CohortPulled.action, EXPORT_DETAIL)
     return replace(line, action=EXPORT_ACTION, patient=patient, purpose=STUDY_PURPOSE) if is_export else line
 
 
 class Accesses:
-    """Collects the lines of a trail, oldest first, with the result of each request."""
+    """Collects the entries of a trail, oldest first, with the result of each request."""
 
     def __init__(self, state: StateReader, time_ms: int, unreachable: Mapping[str, str], *, is_folded: bool) -> None:
         """Judge permits at this time; ``unreachable`` returns since when a custodian has not answered, or None."""
@@ -100,7 +101,7 @@ class Accesses:
         self._lines: dict[object, AccessLine] = {}
 
     def add(self, entry: TrailLine, also: Collection[str] = ()) -> None:
-        """Add the next line of the trail (``trail.audit``) if it is about reading, or one of ``also``."""
+        """Add the next entry of the trail (``trail.audit_trail``) if it is about reading, or one of ``also``."""
         entry = with_export_named(entry)
         # A record that is back after its erasure can be read again, so the patient sees it here too.
         if entry.action not in ACTIONS and entry.action not in also and not entry.repeats:
@@ -115,7 +116,7 @@ class Accesses:
 
     @property
     def lines(self) -> list[AccessLine]:
-        """All lines, ordered by their last time."""
+        """All entries, ordered by their last time."""
         return list(self._lines.values())
 
     def _result(self, entry: TrailLine) -> "_Result":
@@ -140,7 +141,7 @@ class Accesses:
 
 
 class _Result(NamedTuple):
-    """The fields of an answer that say what came of a request."""
+    """The fields of an API response that give the result of a read request."""
 
     state: str
     why: Omittable[str] = UNSET

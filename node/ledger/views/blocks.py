@@ -1,4 +1,4 @@
-"""Summarises blocks: which calls they hold, without the people whom those concern."""
+"""Summarises blocks: which transactions they hold, without the people whom those concern."""
 
 from msgspec import UNSET
 
@@ -12,7 +12,7 @@ from storage.ledger import Ledger
 
 
 def summarise_block(ledger: Ledger, height: int, viewer: Viewer | None, calls_max: int) -> BlockSummary:
-    """Show a block above genesis with its first calls. Those that do not concern the viewer are only counted.
+    """Show a block above genesis with its first transactions. Those that do not concern the viewer are only counted.
 
     Raises:
         HistoryError: this node does not store the block.

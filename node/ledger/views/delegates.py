@@ -1,6 +1,6 @@
 """Decides what a delegate or guardian sees if something is hidden from them (docs/security/privacy.md, Delegates).
 
-They see that something is hidden, and not what: no hidden record, no line about one, no research, and no condition of
+They see that something is hidden, and not what: no hidden record, no entry about one, no research, and no condition of
 a rule that could name the topic.
 """
 
@@ -76,7 +76,7 @@ def excluded_delegate(state: StateReader, patient: bytes, did: bytes, time_s: in
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DelegateViewer(Viewer):
-    """An excluded delegate who looks at the patient's trail. ``records`` are those that they may know of."""
+    """An excluded delegate who views the patient's trail. ``records`` are those that they may know of."""
 
     delegate: ExcludedDelegate
     records: frozenset[bytes]
@@ -88,7 +88,7 @@ class DelegateViewer(Viewer):
 
     @override
     def sees_outcome(self, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> bool:
-        """Tell whether the delegate may see every line of an outcome."""
+        """Tell whether the delegate may see every entry of an outcome."""
         return all(self.sees_line(ledger.state, each) for each in single_outcomes(outcome))
 
     def sees_line(self, state: StateReader, outcome: Outcome) -> bool:
@@ -98,7 +98,7 @@ class DelegateViewer(Viewer):
             return False
         if record := getattr(event, "record", None):
             return record in self.records
-        # Attack: a line names the transaction of a rule, and its receipt has the tags. So does a refused rule's.
+        # Attack: an entry names the transaction of a rule, and its receipt has the tags. So does a refused rule's.
         if outcome.code != "ok":
             return hasattr(event, "patient")
         entry = _rule_made_by(state, event)

@@ -1,4 +1,4 @@
-"""Shows emergencies: who opened them and why, until when, and the result of their review."""
+"""Shows break-glass accesses (emergencies): who opened them and why, until when, and the result of their review."""
 
 from caretrace.answers.emergency import Emergency, EmergencyPage
 from caretrace.protocol.declaring import StateReader

@@ -168,7 +168,7 @@ def list_proposals(
 
 def _entry(state: StateReader, proposal: bytes) -> ProposalEntry:
     entry = PROPOSALS.get(state, proposal)
-    assert entry is not None, "a chain leads to what stands"
+    assert entry is not None, "a linked list leads to entries that exist"
     return entry
 
 

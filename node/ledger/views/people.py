@@ -1,6 +1,6 @@
 """Shows patients and practitioners: their enrolment, delegates and key recoveries, and changes of their hospital.
 
-It also lists the patients of a practitioner or a delegate. ``NamedPeople`` is the index in memory that finds them.
+It also lists the patients of a practitioner or a delegate. ``GranteeIndex`` is the index in memory that finds them.
 """
 
 import sys
@@ -83,7 +83,7 @@ from storage.ledger import Ledger
 def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
     """Show the person with this DID, and whether their enrolment is valid now; None if there is none.
 
-    A later key of the person, written as a DID, finds them too, because it signs their calls.
+    A later key of the person, written as a DID, finds them too, because it signs their transactions.
     """
     speaker = load_speaker(state, did)
     if speaker is None:
@@ -216,7 +216,7 @@ def _ever_enrolled(state: StateReader, member: str, load: Callable[[bytes], Prac
 
 
 def show_moved(state: StateReader, did: bytes, time_s: int) -> list[MovedPractitioner]:
-    """List who waits for a patient's yes, with the consents and the scopes of a delegation that sleep.
+    """List moved practitioners who need a patient's agreement, with their suspended consents and delegations.
 
     This reads all of the patient's consents, unless no practitioner has ever come to a current member.
     """
@@ -448,7 +448,7 @@ class NamedPeople:
         self._is_prepared = False
 
     def on_block(self, transactions: Iterable[Transaction]) -> None:
-        """Add the people whom a committed block names. Calls that were refused do no harm here."""
+        """Add the people whom a committed block names. Transactions that were refused do no harm here."""
         if not self._is_prepared and not self._preparing.locked():
             return  # The first request will find them in the state.
         for transaction in transactions:
@@ -504,7 +504,7 @@ class NamedPeople:
 
 
 def _named_by(arguments: object) -> tuple[bytes | None, tuple[bytes, ...]]:
-    """Return the people whom a call names, and the patient if that is not the signer."""
+    """Return the people whom a transaction names, and the patient if that is not the signer."""
     match arguments:
         case Grant() | AnswerRequest(grant=Grant()):
             grant = arguments if isinstance(arguments, Grant) else arguments.grant

@@ -93,7 +93,7 @@ def show_erasure(state: StateReader, record: bytes) -> Erasure | None:
 
 
 def list_erasures(state: StateReader, member: str, first: int, limit: int) -> list[Erasure]:
-    """List the records that a member still has to erase, from a number on, also those that it must keep for a time."""
+    """List the records that a member still has to erase, from an index on, also those that it must keep for a time."""
     places = ((number, name) for name in all_names(member, state) for number in range(ERASURE_COUNTS.get(state, name)))
     listed = (show_erasure(state, load_erasure_place(state, *place)) for place in islice(places, first, first + limit))
     return [shown for shown in listed if shown is not None]
@@ -149,7 +149,7 @@ def _shown_correction(state: StateReader, record: bytes, entry: CorrectionEntry)
 def list_corrections(
     state: StateReader, subject: bytes, *, before: int | None, limit: int, is_open: bool
 ) -> tuple[list[Correction], int | None]:
-    """List the requests of a patient, or at a custodian by its organisation key, the newest record first.
+    """List a patient's correction requests, or a custodian's by its organisation key, the newest record first.
 
     Returns them with the ``before`` of the next page, None after the last. ``is_open``: only those without an answer.
     """

@@ -1,4 +1,4 @@
-"""What all views use: writes ids, times, provisions and events for people, and reads lists in the state in pages."""
+"""What all views use: formats ids, times, provisions and events, and reads lists in the state in pages."""
 
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
@@ -47,13 +47,13 @@ _NESTED = frozenset({"participants", "permitted", "refused", "reads"})
 
 
 def show_time_ms(time_ms: int) -> str:
-    """Write a time in milliseconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
+    """Format a time in milliseconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
     moment = _EPOCH + timedelta(milliseconds=min(time_ms, _LAST_S * 1000))
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def show_time_s(time_s: int) -> str:
-    """Write a time in seconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
+    """Format a time in seconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
     moment = _EPOCH + timedelta(seconds=min(time_s, _LAST_S))
     return moment.isoformat().replace("+00:00", "Z")
 
@@ -63,14 +63,14 @@ def show_id(kind: str, raw: bytes) -> str: ...
 @overload
 def show_id(kind: str, raw: bytes | None) -> str | None: ...
 def show_id(kind: str, raw: bytes | None) -> str | None:
-    """Write an identifier: a DID for a person, a typed id for anything that the ledger created."""
+    """Format an identifier: a DID for a person, a typed id for anything that the ledger created."""
     if raw is None:
         return None
     return encode_did(raw) if kind in _PEOPLE else _THINGS[kind].id(raw)
 
 
 def show_ground(consent: bytes | None) -> tuple[str | None, Omittable[str]]:
-    """Show the consent that a permit names, and the ground that it names instead."""
+    """Show the consent that a permit names, or the legal basis (``ground``) that it names instead."""
     return (None, GROUNDS[consent]) if consent in GROUNDS else (show_id("consent", consent), UNSET)
 
 
@@ -149,7 +149,7 @@ def _fields(struct: msgspec.Struct) -> dict[str, Any]:
 
 
 # --- Lists in the state -----------------------------------------------------------------------------------------------
-# A list is a chain, where each entry names the one before it, or it is numbered. Both are read the newest first.
+# A list is linked, where each entry names the one before it, or it is numbered. Both are read the newest first.
 
 
 LIST_LENGTH_MAX = 1000

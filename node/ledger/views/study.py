@@ -1,4 +1,4 @@
-"""Shows studies, a patient's research rule and studies, and the lines of a trail about them.
+"""Shows studies, a patient's research rule and studies, and the entries of a trail about them.
 
 Numbers of participants are shown only from the network's minimum on. A member can still count them in its copy of the
 ledger, as docs/spec/contracts.md explains. ``node.hospital.research.encrypted_rules`` shows sealed rules.
@@ -104,7 +104,7 @@ def list_studies(
 
 def _entry(state: StateReader, study: bytes) -> StudyEntry:
     entry = STUDIES.get(state, study)
-    assert entry is not None, "a chain leads to what stands"
+    assert entry is not None, "a linked list leads to entries that exist"
     return entry
 
 
@@ -142,7 +142,7 @@ def show_research_of(state: StateReader, patient: bytes, time_s: int) -> Patient
 
 
 def show_participation(state: StateReader, study: bytes, patient: bytes) -> Participation | None:
-    """Show a patient's part in a study, also a past one, and returned results; None if there never was one."""
+    """Show a patient's participation in a study, also a past one, and returned results; None if there never was one."""
     entry = PARTICIPANTS.get(state, study, patient)
     if entry is None:
         return None
@@ -187,7 +187,7 @@ def _reason(permission: str, modifiers: tuple[str, ...]) -> ResearchTerms:
 
 
 def add_research(line: TrailLine, event: Event, subject: bytes) -> None:
-    """Add the study to a line of a trail, and why its subject was enrolled, without other patients."""
+    """Add the study to an entry of a trail, and why its subject was enrolled, without other patients."""
     if (study := getattr(event, "study", None)) is not None:
         line.study = show_id("study", study)
     if isinstance(event, StudyEnrolled):

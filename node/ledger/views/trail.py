@@ -1,4 +1,4 @@
-"""Shows transactions and trails: of a person, a record or the network, as far as they concern the viewer."""
+"""Shows transactions and audit trails: of a person, a record or the network, as far as they concern the viewer."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
@@ -63,7 +63,7 @@ from node.ledger.views.rendering import show_events, show_ground, show_id, show_
 from node.ledger.views.study import add_research
 
 # --- Transactions and trails ------------------------------------------------------------------------------------------
-# A reading is one line: who requested it, and whether the record was served after the permit. A permit that was not
+# A read is one entry: who requested it, and whether the record was served after the permit. A permit that was not
 # served is shown as permitted, not served.
 
 
@@ -138,7 +138,7 @@ def show_transaction(ledger: LedgerReader, tx_id: bytes) -> answers.Transaction 
 
 
 def audit(ledger: LedgerReader, subject: bytes, head_height: int, **part: Any) -> Iterator[TrailLine]:
-    """Yield the trail of a person (by DID) or a thing (by id), or the ``part`` of it that ``outcomes_of`` finds.
+    """Yield the audit trail of a person (by DID) or an object (by id), or the ``part`` that ``trail_outcomes`` finds.
 
     Fields as in docs/spec/contracts/audit.md.
     """
@@ -170,7 +170,7 @@ def outcomes_of(
         if until_ms is not None and header.time_ms > until_ms:
             return
         outcome = ledger.outcome(height, index)
-        # Attack: a refused request cites a patient's DID as its emergency, to put a line outside the proof.
+        # Attack: a refused request cites a patient's DID as its emergency, to put an entry outside the proof.
         if not is_patient or header.version < HEADS_SINCE or subject in concerned(outcome.events, subject):
             yield height, index, header.time_ms, outcome
 
@@ -222,10 +222,10 @@ def _trail(ledger: LedgerReader, subject: bytes, start: int) -> Iterator[tuple[i
 def show_outcome(
     ledger: LedgerReader, height: int, index: int, time_ms: int, outcome: Outcome, subject: bytes = b""
 ) -> Iterator[TrailLine]:
-    """Yield the lines of an outcome in the trail of ``subject``, or of the whole network.
+    """Yield the entries of an outcome in the trail of ``subject``, or of the whole network.
 
-    A call for several records has a line for each, and ``together`` is their number. Events that are part of another
-    line, such as a serving, have no line of their own.
+    A transaction for several records has an entry for each, and ``together`` is their count. Events that are part of
+    another entry, such as a serving, have no entry of their own.
     """
     singles = single_outcomes(outcome)
     counts = [each.count for each in outcome.events if isinstance(each, AccessDeniedOften)]
@@ -238,7 +238,7 @@ def show_outcome(
         line = _show_entry(ledger, height, index, time_ms, single, subject)
         if single is not outcome:
             line.together = len(singles)
-        # Refusals come last, and only the last one states their number.
+        # Refusals come last, and only the last one states their count.
         if counts and single is singles[-1]:
             line.refused_so_far = counts[0]
         yield line
@@ -287,7 +287,7 @@ def _show_entry(
     _add_details(line, ledger.state, event)
     if isinstance(event, DelegationMade | GuardianAppointed):
         _add_delegation(line, event)
-    # These events have no field for such a signer, and older programs accept no new field in a line.
+    # These events have no field for such a signer, and older releases accept no new field in an entry.
     if isinstance(event, ErasureRequested) and (signer := _tried(ledger, line.height, index).actor) != line.actor:
         line.detail = f"signed by the guardian {signer}"
     elif isinstance(event, ConsentRevoked | ExclusionEnded) and PEOPLE.get(ledger.state, parse_did(line.actor)) is None:
@@ -306,7 +306,7 @@ def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
     member = getattr(event, "member", None)
     if member is None:
         person = PEOPLE.get(ledger.state, actor)
-        # A line names the hospital that the person had then. A hospital that ends a guardian's rule is no person.
+        # An entry names the hospital that the person had then. A hospital that ends a guardian's rule is no person.
         has_moved = former_hospitals(ledger.state, actor) or MOVES.get(ledger.state, actor)
         member = _transaction(ledger, height, index).body.payer if has_moved or person is None else person.member
     if isinstance(event, AccessPermitted) and (event.consent, event.study, event.case) == (None, None, None):
@@ -317,7 +317,7 @@ def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
 
 
 def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
-    """Return who made which call, if only the transaction shows it: for refusals, and for products."""
+    """Return the actor and action from the transaction, if no event has them: for refusals, and for products."""
     transaction = _transaction(ledger, height, index)
     body, method = transaction.body, transaction.method
     if method.by_member:
@@ -327,7 +327,7 @@ def _tried(ledger: LedgerReader, height: int, index: int) -> _Act:
 
 
 def _add_serving(line: TrailLine, ledger: LedgerReader, event: AccessPermitted) -> None:
-    """Add whether, when and by which transaction a permitted reading was served."""
+    """Add whether, when and by which transaction a permitted read was served."""
     access = ACCESSES.get(ledger.state, event.access)
     assert access is not None, "the state has every permit"
     line.access, line.until = show_id("access", event.access), show_time_ms(access.until_ms)
@@ -350,7 +350,7 @@ def _came_of_it(ledger: LedgerReader, access: bytes, from_height: int, kind: typ
 
 
 def _add_emergency(line: TrailLine, state: StateReader, event: Event) -> None:
-    """Add the emergency of a line, if there is one, and its reason."""
+    """Add the emergency of an entry, if there is one, and its reason."""
     raw: bytes | None = getattr(event, "case", None)
     if raw is None:
         if isinstance(event, EmergencyDenied):
@@ -383,7 +383,7 @@ def _add_request(line: TrailLine, told: tuple[Event, ...]) -> None:
 
 
 def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
-    """Add fields that only some lines have: the earlier record, why a record is kept, who reports a listing."""
+    """Add fields that only some entries have: the earlier record, why a record is kept, who reports a listing."""
     match event:
         case RecordAmended():
             before, after = (RECORDS.get(state, record) for record in (event.amends, event.record))
@@ -413,9 +413,9 @@ def _transaction(ledger: LedgerReader, height: int, index: int) -> Transaction:
     return decode_transaction(ledger.block(height).envelopes[index])
 
 
-# --- Whom a line concerns ---------------------------------------------------------------------------------------------
+# --- Whom an entry concerns -------------------------------------------------------------------------------------------
 # Everything concerns its *parties*: the people whom it names, their hospitals, the hospitals that hold its record, and
-# those that review its emergency. A hospital's staff and programs see it only if their hospital is a party.
+# those that review its emergency. A hospital's staff and service clients see it only if their hospital is a party.
 
 
 Parties = Iterator[str | bytes]
@@ -423,7 +423,7 @@ Parties = Iterator[str | bytes]
 
 EVERY_MEMBER = "*"
 HIDDEN = (0, None)
-"""Replaces a line that the viewer may not see. It has no height, so that no page counts it or ends at it."""
+"""Replaces an entry that the viewer may not see. It has no height, so that no page counts it or ends at it."""
 
 # The fields of events and state entries that name parties.
 _MEMBERS = ("member", "custodian", "other_member", "reviewer", "reporter")
@@ -437,7 +437,7 @@ _TABLES: dict[str, Any] = {"access": ACCESSES, "request": REQUESTS, "team": CARE
 
 @dataclass(frozen=True, slots=True)
 class Viewer:
-    """Somebody who looks on behalf of a member. ``people`` are those whose keys the viewer also holds."""
+    """Somebody who reads the ledger on behalf of a member. ``people`` are those whose keys the viewer also holds."""
 
     member: str
     people: frozenset[bytes] = frozenset()
@@ -448,7 +448,7 @@ class Viewer:
         return self._is_among(state, _parties_of(state, kind, raw))
 
     def sees_outcome(self, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> bool:
-        """Tell whether the viewer may see every line of an outcome."""
+        """Tell whether the viewer may see every entry of an outcome."""
         singles = single_outcomes(outcome)
         return all(self._is_among(ledger.state, _of_line(ledger, height, index, each)) for each in singles)
 
@@ -527,8 +527,8 @@ def _of_provision(state: StateReader, rule: Provision) -> Parties:
 def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> Parties:
     state, first = ledger.state, outcome.events[0]
     if isinstance(first, StudyEnrolled):
-        # Any node may submit this call, and it names patients of all hospitals. Each hospital finds the line in the
-        # trails of its own patients.
+        # Any node may submit this transaction, and it names patients of all hospitals. Each hospital finds the entry in
+        # the trails of its own patients.
         return
     for event in outcome.events:
         yield from _of_fields(state, event)
@@ -536,7 +536,7 @@ def _of_line(ledger: LedgerReader, height: int, index: int, outcome: Outcome) ->
     if not hasattr(first, "record") and (raw := getattr(first, "consent", None) or getattr(first, "exclusion", None)):
         yield from _of_consent(state, raw)
     if not hasattr(first, "member") and (outcome.code != "ok" or not first.action):
-        # Only the transaction says who made this call.
+        # Only the transaction says who made this transaction.
         body = _transaction(ledger, height, index).body
         yield body.payer
         if speaker := load_speaker(state, body.signers[0]):
@@ -554,7 +554,7 @@ def seen_parts(viewer: Viewer | None, ledger: LedgerReader, height: int, index: 
 def audit_for(
     viewer: Viewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **part: Any
 ) -> Iterator[tuple[int, TrailLine | None]]:
-    """Yield the lines of a trail with their heights, as ``audit`` finds them. Without a viewer, yield all.
+    """Yield the entries of a trail with their heights, as ``audit_trail`` finds them. Without a viewer, yield all.
 
     Each outcome that the viewer may not see is ``HIDDEN``, so that the caller can let other tasks run. It is not
     rendered.
@@ -584,10 +584,10 @@ def audit_network(
     is_newest_first: bool = False,
     viewer: Viewer | None = None,
 ) -> Iterator[tuple[int, TrailLine | None]]:
-    """Yield the height of every outcome between two block times, oldest first, with its line of the trail.
+    """Yield the height of every outcome between two block times, oldest first, with its entry of the trail.
 
-    A line is None if the outcome has none of its own (a reading is one line), or is not about ``member``: its people,
-    its patients, or records that it holds. Each line also names the patient's ``sponsor``.
+    An entry is None if the outcome has none of its own (a read is one entry), or is not about ``member``: its people,
+    its patients, or records that it holds. Each entry also names the patient's ``sponsor``.
 
     An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists.
     """
