@@ -2,7 +2,6 @@
 
 import json
 import os
-import shlex
 import shutil
 import signal
 import socket
@@ -20,12 +19,11 @@ from urllib.request import ProxyHandler, build_opener
 
 import click
 
-from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Node
 from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding
 from caretrace.protocol.genesis import Genesis, load_file
 from cli.home import end_holder, home_option, running_pid, start_holding
-from cli.layout import for_standard_error, is_terminal
 from cli.options import FOLDER
 from cli.running import start_in_background
 from node.config import Home
@@ -608,104 +606,3 @@ def is_free(port: int) -> bool:
         except OSError:
             return False
     return True
-
-
-# --- Running commands against the nodes -------------------------------------------------------------------------------
-
-
-# Long, because a Bundle with thousands of resources takes minutes to import.
-_COMMAND_TIMEOUT_S = 900
-
-
-class Stage:
-    """Runs commands in one folder with a test network."""
-
-    def __init__(self, folder: Path) -> None:
-        """Use ``folder``, in which commands find the network and the wallet."""
-        self.folder = folder
-        self._started = time.monotonic()
-        self._scene = 0
-
-    @property
-    def elapsed_s(self) -> float:
-        """The time since the start."""
-        return time.monotonic() - self._started
-
-    def scene(self, title: str) -> None:
-        """Show the title of the next step."""
-        self._scene += 1
-        click.echo("", err=True)
-        click.secho(f"{self._scene:2d}. {title}  [{self.elapsed_s:.0f} s]", bold=True, err=True)
-
-    def say(self, words: str) -> None:
-        """Show a line of text."""
-        click.echo(for_standard_error(f"    {words}", "  "), err=True)
-
-    def run(self, *arguments: str, expect: int = Exit.OK, show: bool = True, cwd: Path | None = None) -> dict[str, Any]:
-        """Run one command with ``--json`` and return its output.
-
-        Raises:
-            CareTraceError: it ended with another exit code than expected.
-        """
-        if show:
-            click.secho(f"    $ caretrace {shlex.join(arguments)}", dim=True, err=True)
-        done = self._process(arguments, json_too=True, cwd=cwd)
-        if done.returncode != expect:
-            raise _surprise(arguments, f"exit {done.returncode}, not {expect}: {done.stderr.strip()}")
-        try:
-            answer: dict[str, Any] = json.loads(done.stdout)
-        except ValueError:
-            raise _surprise(arguments, f"no JSON: {done.stdout[:200]}") from None
-        return answer
-
-    def show(self, *arguments: str) -> None:
-        """Run one command and show what it prints for people."""
-        click.secho(f"    $ caretrace {shlex.join(arguments)}", dim=True, err=True)
-        done = self._process(arguments, json_too=False, cwd=None)
-        if done.returncode != Exit.OK:
-            raise _surprise(arguments, done.stderr.strip())
-        for line in (done.stdout or "").splitlines():
-            click.echo(f"    {line}", err=True)
-
-    def refused(self, *arguments: str, exit_code: Exit, code: str, cwd: Path | None = None) -> None:
-        """Run a command that must be refused with this exit code and code, and show its message.
-
-        Raises:
-            CareTraceError: it was not refused, or for another reason.
-        """
-        error = self.run(*arguments, expect=exit_code, cwd=cwd).get("error", {})
-        if error.get("code") != code:
-            raise _surprise(arguments, f"refused with {error.get('code')}, not {code}")
-        self.say(f"refused: {code}: {error['message']} (exit {int(exit_code)})")
-
-    def _process(
-        self, arguments: Sequence[str], *, json_too: bool, cwd: Path | None
-    ) -> subprocess.CompletedProcess[str]:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("CARETRACE_")}
-        environment["CARETRACE_TESTNET"] = str(self.folder)
-        command = [sys.executable, "-P", "-m", "cli.main", *arguments, *(["--json"] if json_too else [])]
-        return subprocess.run(
-            command,
-            # A command fits its output to a terminal only if it writes there itself.
-            stdout=sys.stderr if not json_too and is_terminal() and sys.stderr.isatty() else subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            timeout=_COMMAND_TIMEOUT_S,
-            cwd=cwd or self.folder,
-            env=environment,
-            check=False,
-        )
-
-
-def _surprise(arguments: Sequence[str], what: str) -> CareTraceError:
-    return CareTraceError("demo.surprise", f"caretrace {' '.join(arguments)}: {what}")
-
-
-def expect(is_so: bool, words: str) -> None:
-    """Stop the demo if a condition does not hold.
-
-    Raises:
-        CareTraceError: with the message ``words``.
-    """
-    if not is_so:
-        raise CareTraceError("demo.surprise", words)

@@ -6,11 +6,11 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count, cycle
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -25,9 +25,11 @@ from caretrace.protocol.transaction import decode_transaction
 from caretrace.protocol.versions import RELEASED
 from cli.command import Answer, Verb
 from cli.commands.record.record_import import BundleError, PatientBundle, Resource, read_folder
+from cli.layout import VERBOSE, short
 from node.formats.analysis.identity_keys import with_records
-from testnet.cluster import Cluster, Stage, expect, kill_node, taking_down_when_ended
+from testnet.cluster import Cluster, kill_node, taking_down_when_ended
 from testnet.commands import close_network, open_network, open_tour
+from testnet.demo_runner import DemoRunner, expect
 from testnet.people import prepare_test_people
 from testnet.population import Person, forged_grant, signed
 
@@ -49,28 +51,30 @@ _PATIENTS_MAX = 8
     default=_PATIENTS,
     help="Folder of FHIR R4 Bundles.  [four synthetic patients]",
 )
+@click.option("--base-port", type=click.IntRange(1024, 65000), help="First of two ports for each node.")
 @taking_down_when_ended()
-def demo(count: int, keep: bool, bundles_folder: Path) -> Answer:
+def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) -> Answer:
     """Show CareTrace in action: enrolment, records, consent, a read, refusals, a crash, and their proofs.
 
     People and records come from the Bundles. The physician of the second hospital is invented, and so is a label if the
-    Bundles have none.
+    Bundles have none. --verbose also shows each command.
     """
     bundles, parts = choose_cast(read_folder(bundles_folder, lambda words: click.echo(f"skipped: {words}", err=True)))
     folder = Path(tempfile.mkdtemp(prefix="caretrace-demo-"))
-    stage = Stage(folder)
+    runner = DemoRunner(folder, is_verbose=click.get_current_context().meta[VERBOSE])
+    started = time.monotonic()
     kept, tour = False, ""
     try:
-        stage.scene(f"{count} hospitals start, each with a node of its own")
-        cluster = open_network(stage.folder, count, "pbft", None, stage.say, protocol=RELEASED)
+        runner.chapter("A network of hospitals")
+        cluster = open_network(runner.folder, count, "pbft", base_port, runner.detail, protocol=RELEASED)
         try:
-            stage.say(f"chain {cluster.network}: all {count} are ready and agree")
+            runner.tick(f"{count} hospitals run one node each: {', '.join(place.name for place in cluster.places)}.")
             if len(bundles) > _PATIENTS_MAX:
-                stage.say(f"of {len(bundles)} Bundles, {_PATIENTS_MAX} play")
-            Story(stage, cluster, bundles[:_PATIENTS_MAX], parts).tell()
+                runner.tick(f"The demo uses {_PATIENTS_MAX} of the {len(bundles)} Bundles.")
+            DemoStory(runner, cluster, bundles[:_PATIENTS_MAX], parts).tell()
             if keep:
                 prepare_test_people(cluster)
-                tour = open_tour(cluster, stage.say)
+                tour = open_tour(cluster, partial(click.echo, err=True))
             kept = keep
         finally:
             if not kept:
@@ -78,7 +82,7 @@ def demo(count: int, keep: bool, bundles_folder: Path) -> Answer:
     finally:
         if not kept:
             shutil.rmtree(folder, ignore_errors=True)
-    elapsed = stage.elapsed_s
+    elapsed = time.monotonic() - started
     fields = {"ok": True, "seconds": round(elapsed, 1), "dir": str(cluster.folder) if kept else None}
     if kept:
         return Answer(fields | {"tour": tour}, _kept_text(cluster, tour))
@@ -184,18 +188,19 @@ def distinct(names: Sequence[str]) -> list[str]:
 # --- The story --------------------------------------------------------------------------------------------------------
 
 
-class Story:
+class DemoStory:
     """The people of the example, and what has happened so far."""
 
-    def __init__(self, stage: Stage, cluster: Cluster, bundles: list[PatientBundle], cast: Cast) -> None:
+    def __init__(self, runner: DemoRunner, cluster: Cluster, bundles: list[PatientBundle], cast: Cast) -> None:
         """Use a running network; the first patient is the main one, at the first hospital."""
-        self.stage = stage
+        self.runner = runner
         self.cluster = cluster
         self.bundles = bundles
         self.cast = cast
         home_physician = bundles[0].physician or _HOME_PHYSICIAN
         *self.names, self.home_physician = distinct([*(bundle.petname for bundle in bundles), home_physician])
         self.patient = self.names[0]
+        self.patient_name, self.physician_name = self.patient.title(), PHYSICIAN.title()
         self.first, self.second = cluster.places[0].name, cluster.places[1].name
         self.genesis = cluster.genesis()
         self.nodes = [Node(place.name, place.socket, 20.0) for place in cluster.places]
@@ -207,123 +212,132 @@ class Story:
         """Run all steps."""
         self.enrol()
         self.register_records()
+        self.runner.chapter("Only the patient decides who reads")
         self.refuse_without_consent()
         self.grant_and_read()
         self.refuse_other_categories()
         self.refuse_forgeries()
         self.revoke()
+        self.runner.chapter("A crash and a damaged disk")
         copy = self.kill_the_primary()
         self.find_a_flipped_byte(copy)
+        self.runner.chapter("Anyone can check the trace")
         self.show_the_trail()
         self.verify_a_receipt_elsewhere()
         self.verify_the_ledgers()
 
     def enrol(self) -> None:
         """Create keys for all people, and register or enrol them."""
-        self.stage.scene(f"People are enrolled: {len(self.names)} patients at {self.first}, two physicians")
         for name in self.names:
-            self.stage.run("key", "new", name, "--no-passphrase", show=name == self.patient)
-            self.stage.run("patient", "register", "--as", name, "--node", self.first, show=name == self.patient)
+            self.runner.run("key", "new", name, "--no-passphrase")
+            self.runner.run("patient", "register", "--as", name, "--node", self.first)
         for name, node in ((self.home_physician, self.first), (PHYSICIAN, self.second)):
-            self.stage.run("key", "new", name, "--kind", "practitioner", "--no-passphrase", show=False)
-            self.stage.run("practitioner", "enrol", name, "--role", "physician", "--node", node, show=name == PHYSICIAN)
-        named = f"the Bundles name {self.home_physician}" if self.bundles[0].physician else "the Bundles name none"
-        self.stage.say(f"{PHYSICIAN}, the physician at {self.second}, is invented; {named}.")
+            self.runner.run("key", "new", name, "--kind", "practitioner", "--no-passphrase")
+            self.runner.run("practitioner", "enrol", name, "--role", "physician", "--node", node)
+        self.runner.tick(f"Patients register at {self.first} with their own keys: {', '.join(self.names).title()}.")
+        self.runner.tick(f"{self.physician_name}, an invented physician, is enrolled at {self.second}.")
 
     def register_records(self) -> None:
-        """Seal every resource at the first hospital, and register it on the ledger."""
-        self.stage.scene("Real resources are sealed at their hospital and registered on the ledger")
+        """Encrypt every resource at the first hospital, and register it on the ledger."""
         for name, bundle in zip(self.names, self.bundles, strict=True):
-            answer = self.stage.run(
+            answer = self.runner.run(
                 "record", "import", str(bundle.path.resolve()), "--patient", name, "--node", self.first
             )
-            self.stage.say(f"{name}: {len(answer['records'])} records sealed")
+            self.runner.detail(f"{name}: {len(answer['records'])} records encrypted")
             if name == self.patient:
                 ids = [record["record"] for record in answer["records"]]
                 self.records = dict(zip(ids, bundle.resources, strict=True))
+        imported = sum(len(bundle.resources) for bundle in self.bundles)
+        self.runner.tick(f"{self.first.title()} encrypts {imported} FHIR records. Their content stays off the ledger.")
         ids, cast = list(self.records), self.cast
         self.readable = ids[cast.readable]
         self.other = None if cast.other is None else ids[cast.other]
         self.labelled = self._add_labelled() if cast.labelled is None else ids[cast.labelled]
 
     def _add_labelled(self) -> str:
-        label, path = self.cast.label, self.stage.folder / "labelled.json"
+        label, path = self.cast.label, self.runner.folder / "labelled.json"
         path.write_bytes(self.records[self.readable].content)
         arguments = ("--patient", self.patient, "--category", self.cast.category, "--sensitivity", label)
-        record: str = self.stage.run("record", "add", str(path), *arguments, "--node", self.first)["record"]
-        self.stage.say(
-            f"the label {label} is invented: no {self.cast.category} record of the Bundle has one of its own."
-        )
+        record: str = self.runner.run("record", "add", str(path), *arguments, "--node", self.first)["record"]
+        self.runner.tick(f"The demo adds one more for {self.patient_name}, and invents its sensitive label {label}.")
         return record
 
     def refuse_without_consent(self) -> None:
         """Show that nothing is readable before the patient permits it."""
-        self.stage.scene(f"{PHYSICIAN} at {self.second} asks without consent")
-        self.stage.refused(*self._get(self.readable), exit_code=Exit.REFUSED, code="consent.denied")
+        self.runner.refused(*self._get(self.readable), exit_code=Exit.REFUSED, code="consent.denied")
+        self.runner.tick(
+            f"{self.physician_name} asks for a record of {self.patient_name} without consent, and is refused."
+        )
 
     def grant_and_read(self) -> None:
         """Grant access to one category for seven days, and compare the record that is read byte by byte."""
-        self.stage.scene(f"{self.patient} grants, and {PHYSICIAN} reads")
         limits = ("--category", self.cast.category, "--except", self.cast.label, "--until", "7d")
-        answer = self.stage.run(
+        answer = self.runner.run(
             *("consent", "grant", "--as", self.patient, "--patient", self.patient, "--to", PHYSICIAN),
             *("--purpose", "TREAT", *limits, "--node", self.first),
         )
         self.consent = answer["consent"]
-        out = self.stage.folder / "result.json"
-        answer = self.stage.run(*self._get(self.readable))
+        scope = f"{self.cast.category} records for 7 days, except {self.cast.label}"
+        self.runner.tick(f"{self.patient_name} grants {self.physician_name} {scope} ({short(self.consent)}).")
+        out = self.runner.folder / "result.json"
+        answer = self.runner.run(*self._get(self.readable))
         resource = self.records[self.readable]
         # The import has replaced references between the entries by references to their records.
         names = {name: record for record, each in self.records.items() for name in (each.name, each.source) if name}
-        expect(out.read_bytes() == with_records(resource.content, names), "what was read is not what was sealed")
+        expect(
+            out.read_bytes() == with_records(resource.content, names),
+            "the record that was read differs from the imported one",
+        )
         self.read = answer["served"]
-        self.stage.say(f"read, byte for byte: {resource.title} ({answer['bytes']} bytes, at height {answer['height']})")
+        self.runner.tick(f"{self.physician_name} reads {short(self.readable)} from {self.second}: {resource.title}.")
+        self.runner.tick(f"Block {answer['height']} records the read. The content is intact, byte for byte.")
 
     def refuse_other_categories(self) -> None:
         """Show that other records are refused."""
-        self.stage.scene(f"Another category is refused, and so is a record labelled {self.cast.label}")
         if self.other is None:
-            self.stage.say(f"these Bundles hold nothing of {self.patient} but {self.cast.category}.")
+            self.runner.detail(f"these Bundles hold nothing of {self.patient} but {self.cast.category}.")
         else:
-            self.stage.refused(*self._get(self.other), exit_code=Exit.REFUSED, code="consent.denied")
-        self.stage.refused(*self._get(self.labelled), exit_code=Exit.REFUSED, code="consent.denied")
+            self.runner.refused(*self._get(self.other), exit_code=Exit.REFUSED, code="consent.denied")
+            self.runner.tick(f"A record of another category ({self.records[self.other].category}) is refused.")
+        self.runner.refused(*self._get(self.labelled), exit_code=Exit.REFUSED, code="consent.denied")
+        self.runner.tick(f"The record with the label {self.cast.label} is refused.")
 
     def refuse_forgeries(self) -> None:
         """Submit a grant in the patient's name, signed with another key, to every node."""
-        self.stage.scene(f"{PHYSICIAN} forges a grant in the name of {self.patient}")
         forged = forged_grant(self.genesis.chain_id, self._person(self.patient), self._person(PHYSICIAN))
         for node in self.nodes:
             try:
                 node.post_msgpack("/v1/transactions", [forged], Json)
             except CareTraceError as error:
                 expect(error.code == "signature.invalid", f"refused with {error.code}")
-                self.stage.say(f"{node.name} refuses it: {error.code}: {error.message}")
+                self.runner.detail(f"{node.name} refuses it: {error.code}: {error.message}")
             else:
                 expect(False, f"{node.name} took a forged grant")
+        self.runner.tick(f"{self.physician_name} forges a consent from {self.patient_name}. Every node rejects it.")
 
     def revoke(self) -> None:
         """Show that access ends with the block of the revocation."""
-        self.stage.scene(f"{self.patient} revokes")
-        self.stage.run("consent", "revoke", self.consent, "--as", self.patient, "--node", self.first)
-        self.stage.refused(*self._get(self.readable), exit_code=Exit.REFUSED, code="consent.denied")
+        self.runner.run("consent", "revoke", self.consent, "--as", self.patient, "--node", self.first)
+        self.runner.refused(*self._get(self.readable), exit_code=Exit.REFUSED, code="consent.denied")
+        self.runner.tick(f"{self.patient_name} revokes {short(self.consent)}, and the next read is refused.")
 
     def kill_the_primary(self) -> Path:
         """Kill the primary while transactions are sent; the others continue, and nothing is missing afterwards."""
-        self.stage.scene("The primary is killed (kill -9) while transactions flow")
         flow = Flow(genesis=self.genesis, patients=[self._person(name) for name in self.names], nodes=self.nodes)
         flow.start()
         time.sleep(2.0)
         victim = self.cluster.place(self.nodes[0].get("/v1/status", Json)["primary"])
         killed_at = time.monotonic()
-        self.stage.say(
-            f"killed {victim.name}, process {kill_node(victim)}, after {len(flow.acknowledged)} transactions"
-        )
+        kill_node(victim)
+        self.runner.tick(f"The demo kills the PBFT primary, {victim.name}, while transactions flow (kill -9).")
         before = len(flow.acknowledged)
         _until(lambda: len(flow.acknowledged) > before + 20, 20, "the others do not continue")
-        self.stage.say(f"the others continued; {flow.last_acknowledged - killed_at:.1f} s later, 20 more are committed")
-        copy = self.stage.folder / "copy"
+        self.runner.tick(
+            f"The others continue: 20 more are committed within {flow.last_acknowledged - killed_at:.1f} s."
+        )
+        copy = self.runner.folder / "copy"
         shutil.copytree(victim.home / "data" / "ledger", copy / "ledger")
-        self.stage.run("testnet", "start", victim.name)
+        self.runner.run("testnet", "start", victim.name)
         time.sleep(1.0)
         acknowledged = flow.stop()
         self._compare(acknowledged)
@@ -336,8 +350,8 @@ class Story:
         for node, tx_id in zip(cycle(self.nodes), acknowledged, strict=False):
             node.get(f"/v1/transactions/{tx_id}", Json)
         status = self.nodes[0].get("/v1/status", Json)
-        self.stage.say(f"all {len(acknowledged)} acknowledged transactions are on all {len(self.nodes)} nodes")
-        self.stage.say(f"height {status['height']}, state root {status['state_root'][:16]}… everywhere")
+        self.runner.tick(f"It restarts and catches up: all nodes have the state root {status['state_root'][:8]}.")
+        self.runner.tick(f"None of the {len(acknowledged)} acknowledged transactions is lost.")
 
     def _has_all_blocks(self) -> bool:
         return not any(node.get("/v1/status", Json).get("history_from") for node in self.nodes)
@@ -349,52 +363,59 @@ class Story:
 
     def find_a_flipped_byte(self, copy: Path) -> None:
         """Change one byte on a disk, and show that the verification finds and names it."""
-        self.stage.scene("One byte is flipped in a copy of a ledger")
         victim = max((copy / "ledger").glob("*.l*"), key=lambda path: path.stat().st_size)
         content = bytearray(victim.read_bytes())
         content[len(content) // 2] ^= 1
         victim.write_bytes(content)
         genesis = str(self.cluster.folder / "genesis.json")
         arguments = ("ledger", "verify", "--data", str(copy), "--genesis", genesis)
-        answer = self.stage.run(*arguments, expect=Exit.UNVERIFIED)
+        answer = self.runner.run(*arguments, expect=Exit.UNVERIFIED)
         bad = answer["first_bad"]
         height = "" if bad["height"] is None else f" of block {bad['height']}"
-        self.stage.say(f"found: {bad['area']}{height}: {bad['why']}")
+        self.runner.detail(f"found: {bad['area']}{height}: {bad['why']}")
+        self.runner.tick("The demo flips one bit in a copy of a ledger. Verification finds it.")
 
     def show_the_trail(self) -> None:
         """Show the patient who requested, who read, and what was refused."""
-        self.stage.scene(f"{self.patient} looks at the trail")
-        self.stage.show("audit", "patient", self.patient, "--node", self.first, "--without", "consents,records")
+        command = ("audit", "patient", self.patient, "--node", self.first, "--without", "consents,records")
+        trail = self.runner.run(*command)
+        self.runner.show(*command)
+        expect(
+            self.read in {entry.get("served_transaction") for entry in trail["entries"]},
+            "the audit trail lacks the read",
+        )
+        refusals = sum(entry["outcome"] != "ok" for entry in trail["entries"])
+        self.runner.tick(f"The audit trail of {self.patient_name} shows the read, and {refusals} refused requests.")
 
     def verify_a_receipt_elsewhere(self) -> None:
         """Verify a receipt without a node or a network."""
-        self.stage.scene("A receipt of the read is verified in an empty folder, without any node")
-        empty = self.stage.folder / "empty"
+        empty = self.runner.folder / "empty"
         empty.mkdir()
-        self.stage.run("receipt", "get", self.read, "--out", str(empty / "read.receipt"), "--node", self.second)
+        self.runner.run("receipt", "get", self.read, "--out", str(empty / "read.receipt"), "--node", self.second)
         shutil.copy(self.cluster.folder / "genesis.json", empty)
-        answer = self.stage.run("receipt", "verify", "read.receipt", "--genesis", "genesis.json", cwd=empty)
-        self.stage.say(f"valid: height {answer['height']}, {answer['time']}, signed by {', '.join(answer['signers'])}")
+        answer = self.runner.run("receipt", "verify", "read.receipt", "--genesis", "genesis.json", cwd=empty)
+        self.runner.tick(f"The read's receipt verifies offline, signed by {', '.join(answer['signers'])}.")
         content = bytearray((empty / "read.receipt").read_bytes())
         content[len(content) // 3] ^= 1
-        (empty / "read.receipt").write_bytes(content)
-        self.stage.refused(
-            *("receipt", "verify", "read.receipt", "--genesis", "genesis.json"),
+        (empty / "forged.receipt").write_bytes(content)
+        self.runner.refused(
+            *("receipt", "verify", "forged.receipt", "--genesis", "genesis.json"),
             exit_code=Exit.UNVERIFIED,
             code="receipt.invalid",
             cwd=empty,
         )
+        self.runner.tick("The demo forges that receipt by changing one bit. The forgery is refused.")
 
     def verify_the_ledgers(self) -> None:
         """Have every node verify its whole ledger from genesis."""
-        self.stage.scene("Every node verifies its whole ledger from genesis")
         for node in self.nodes:
-            answer = self.stage.run("ledger", "verify", "--node", node.name, show=False)
+            answer = self.runner.run("ledger", "verify", "--node", node.name)
             expect(answer["ok"], f"{node.name}: {answer}")
-            self.stage.say(f"{node.name}: ok, {answer['blocks']} blocks")
+            self.runner.detail(f"{node.name}: ok, {answer['blocks']} blocks")
+        self.runner.tick("Every node verifies its whole ledger from the genesis block.")
 
     def _get(self, record: str) -> tuple[str, ...]:
-        out = str(self.stage.folder / "result.json")
+        out = str(self.runner.folder / "result.json")
         return ("record", "get", record, "--as", PHYSICIAN, "--purpose", "TREAT", "--node", self.second, "--out", out)
 
     def _person(self, name: str) -> Person:
@@ -403,10 +424,10 @@ class Story:
         return Person(file.open_secrets(None)["signing"], file.public["signing"], member)
 
 
-def _until(is_so: Any, timeout_s: float, words: str) -> None:
+def _until(is_so: Callable[[], bool], timeout_s: float, failure: str) -> None:
     deadline = time.monotonic() + timeout_s
     while not is_so():
-        expect(time.monotonic() < deadline, f"{words} within {timeout_s:.0f} s")
+        expect(time.monotonic() < deadline, f"{failure} within {timeout_s:.0f} s")
         time.sleep(0.1)
 
 

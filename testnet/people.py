@@ -14,7 +14,8 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, Node
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KEY_NAMES, Kind, create_key_file, load_key_file
-from testnet.cluster import Cluster, NodePlace, Stage
+from testnet.cluster import Cluster, NodePlace
+from testnet.demo_runner import DemoRunner
 
 NUMBER_SYSTEM, PATIENT_NUMBER = "urn:caretrace:test-patient", "1001"
 PHYSICIAN_NAME = "Dr Ben Osei"
@@ -64,7 +65,7 @@ def register_test_people(cluster: Cluster) -> None:
         CareTraceError: a command was refused. People who are already registered are not changed.
     """
     home, other = cluster.places[0], cluster.places[1 % len(cluster.places)]
-    stage, wallet = Stage(cluster.folder), ("--wallet", str(wallet_of(cluster)))
+    runner, wallet = DemoRunner(cluster.folder), ("--wallet", str(wallet_of(cluster)))
     for place in cluster.places:
         about = {
             "hospital": f"{place.name.title()} Hospital",
@@ -72,12 +73,12 @@ def register_test_people(cluster: Cluster) -> None:
         }
         Node(place.name, place.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
     if not is_registered(cluster, home, "patient"):
-        stage.run("patient", "register", "--as", "patient", "--node", home.name, *wallet, show=False)
+        runner.run("patient", "register", "--as", "patient", "--node", home.name, *wallet)
     if not is_registered(cluster, other, "practitioner"):
         enrol = ("practitioner", "enrol", "practitioner", "--role", "physician", "--name", PHYSICIAN_NAME)
-        stage.run(*enrol, "--node", other.name, *wallet, show=False)
+        runner.run(*enrol, "--node", other.name, *wallet)
     records = _records_of(cluster)
-    stage.run("record", "import", str(records), "--patient", "patient", "--node", home.name, *wallet, show=False)
+    runner.run("record", "import", str(records), "--patient", "patient", "--node", home.name, *wallet)
     records.unlink()
 
 

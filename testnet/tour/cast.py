@@ -11,7 +11,8 @@ from caretrace.api import Client
 from caretrace.client.errors import UnreachableError
 from caretrace.client.http import Node
 from caretrace.keys.keyfile import KeyFile, load_key_file
-from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError, NodePlace, Stage, start_node, wait_for, why_not_up
+from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError, NodePlace, start_node, wait_for, why_not_up
+from testnet.demo_runner import DemoRunner
 from testnet.people import PHYSICIAN_NAME, did_of, wallet_of
 
 _TIMEOUT_S = 30.0
@@ -71,7 +72,7 @@ class Cast:
         """Run an operator's command at a hospital, once it has the newest block."""
         self.catch_up(place)
         options = ("--node", place.name, "--wallet", str(wallet_of(self.cluster)))
-        return Stage(self.cluster.folder).run(*arguments, *options, show=False)
+        return DemoRunner(self.cluster.folder).run(*arguments, *options)
 
     def consents_for(self, reader: Character) -> list[Consent]:
         """Return the patient's active consents that name a practitioner, the newest first."""

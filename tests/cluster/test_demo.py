@@ -46,7 +46,7 @@ def test_the_demo_tells_its_story_on_labelled_bundles_and_what_it_keeps_is_remov
     (bundles / "4.json").write_text('{"resourceType": "Patient"}')
 
     network = RunningNetwork(place / "net")
-    process = network.begin("demo", "--input", str(bundles), "--keep", more={"TMPDIR": str(place)})
+    process = network.begin("demo", "--input", str(bundles), "--keep", "--verbose", more={"TMPDIR": str(place)})
     out, told = process.communicate(timeout=300)
     printed = "\n".join(line for line in out.splitlines() if line.startswith("  "))
     followed = subprocess.run(
@@ -61,14 +61,14 @@ def test_the_demo_tells_its_story_on_labelled_bundles_and_what_it_keeps_is_remov
     assert "the ledger has the proof: e-" in followed.stdout
     assert f"removed {place}" in followed.stdout
     for words in (
-        "ives: 3 records sealed",
+        "ives: 3 records encrypted",
         "--category laboratory --except HIV --until 7d",
-        "read, byte for byte: Potassium 2",
+        "from south: Potassium 2",
         "refused: consent.denied",
         "west refuses it: signature.invalid",
-        "acknowledged transactions are on all 4 nodes",
+        "acknowledged transactions is lost",
         "found: database files",
-        "valid: height",
+        "receipt verifies offline",
         "refused: receipt.invalid",
         "west: ok",
     ):
