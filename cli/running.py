@@ -6,7 +6,6 @@ import shlex
 import sys
 import time
 from contextlib import suppress
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -61,11 +60,14 @@ def run_node(home: Home, passphrases: Passphrases, *, heals: bool = True) -> Ans
         from caretrace.merkle import compiled
 
         compiled.use_huge_pages()
-    # Imported late, by name: it loads libp2p, which takes a second that no other command should spend.
+    # Imported late: it loads libp2p, which takes a second that no other command should spend.
     # Its two thousand modules make little garbage, and to look for it would take a tenth of that time.
     gc.disable()
-    import_module("node.runtime.libp2p_loading").load_libp2p()
-    process, supervision = import_module("node.runtime.process"), import_module("node.runtime.supervision")
+    from node.runtime import libp2p_loading
+
+    libp2p_loading.load_libp2p()
+    from node.runtime import process, supervision
+
     gc.freeze()
     # A block allocates thousands of objects that live until it is committed. Python would search them after each 700.
     gc.set_threshold(50_000)

@@ -1,1 +1,1 @@
-../cli/trail_lines.py
+../caretrace/client/trail_lines.py

@@ -10,5 +10,5 @@ gets one for each operation from ``sessions``. ``writing`` commits a ``PreparedT
 ``outbox`` keeps it, and ``resending`` repeats it until the ledger has decided. ``lookup`` resolves names and ids.
 Whatever fails raises one of ``errors``. Notes and progress go to the caller's ``feedback``.
 
-``trail_lines.py`` is a link to ``cli/trail_lines.py``, which auditors copy. A wheel has the file in both places.
+Auditors copy ``trail_lines.py``, so it imports nothing of ours. ``cli`` and ``scripts`` have links to it.
 """

@@ -711,7 +711,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "the successor must be another current member", "list the members: caretrace members list"
     ),
     "succession.done": Refusal(
-        "{successor} has already taken over from this member", NOTHING_TO_DO, facts={"successor": "{successor}"}
+        "this member already has a successor", NOTHING_TO_DO, facts={"successor": "{successor}"}
     ),
     "member.keys_none": Refusal("the transaction names no key to replace", "name at least one key"),
     "member.no_seat": Refusal(

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -196,7 +195,9 @@ def _upload(home: Home, settings: str | BucketSettings, folder: Path) -> None:
 def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["Bucket"]:
     """Open a bucket of backups. Errors name its settings with ``prefix``, in place of those of the vault."""
     try:
-        yield import_module("node.runtime.vaults").open_bucket(home, settings, os.environ)
+        from node.runtime import vaults
+
+        yield vaults.open_bucket(home, settings, os.environ)
     except (ConfigError, VaultError) as error:
         detail = re.sub(r"\bvault\.(?=url|endpoint|credentials|ca\b)", prefix, str(error))
         raise BackupError("backup.bucket", f"{settings.url}: {detail.replace('vault is', 'bucket is')}") from None

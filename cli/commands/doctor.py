@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from functools import partial
-from importlib import import_module
 from importlib.metadata import version as version_of
 from pathlib import Path
 from statistics import median
@@ -281,8 +280,9 @@ def fsync_ms(folder: Path) -> float:
 
 
 def _object_store(home: Home, settings: BucketSettings) -> Finding:
-    # Imported late, by name: only this check needs the client for object stores.
-    vaults = import_module("node.runtime.vaults")
+    # Imported late: only this check needs the client for object stores.
+    from node.runtime import vaults
+
     try:
         vaults.open_bucket(home, settings, os.environ).check()
     except ConfigError as error:
@@ -293,8 +293,10 @@ def _object_store(home: Home, settings: BucketSettings) -> Finding:
 
 
 def _gateway(home: Home, config: Config) -> Finding:
-    # Imported late, by name: only this check needs the library that reads tokens.
-    return Finding(*import_module("node.runtime.login_checks").check_gateway(home, config))
+    # Imported late: only this check needs the library that reads tokens.
+    from node.runtime import login_checks
+
+    return Finding(*login_checks.check_gateway(home, config))
 
 
 def _mail(home: Home, config: Config) -> Finding:
@@ -412,11 +414,12 @@ def _stopped(home: Home) -> Finding:
 
 def _missed_upgrade(home: Home, config: Config) -> Iterator[Finding]:
     """Look for the upgrade at which an older release has stopped: release 0.1.0 cannot name it."""
-    # Imported late, by name: it loads the contracts and LevelDB, which no other command needs.
-    inspect = import_module("node.runtime.ledger")
+    # Imported late: it loads the contracts and LevelDB, which no other command needs.
+    from node.runtime import ledger as stored_ledger
+
     try:
-        upgrade = inspect.missed_upgrade(home.resolve(config.data), round(time.time() * 1000))
-    except inspect.InspectError as error:
+        upgrade = stored_ledger.missed_upgrade(home.resolve(config.data), round(time.time() * 1000))
+    except stored_ledger.InspectError as error:
         yield Finding("ledger", "bad", str(error), "start the node: it fetches a damaged ledger again")
         return
     if upgrade is not None:

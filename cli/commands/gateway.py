@@ -1,6 +1,5 @@
 """``caretrace gateway``: the web server for a hospital's staff, patients and systems."""
 
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -80,8 +79,9 @@ def gateway(
     if wrong := [each for each in proxies if not is_network(each)]:
         raise usage_error(f"--proxy: {wrong[0]!r} is not an IP address or a network", "--proxy 10.0.0.0/28")
     secret = read_client_secret(secret_file)
-    # Imported late, by name: it loads the HTTP server, which no other command needs.
-    process = import_module("node.runtime.gateway")
+    # Imported late: it loads the HTTP server, which no other command needs.
+    from node.runtime import gateway as process
+
     try:
         front = process.Front(certificate, key, proxies)
         process.run(

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from importlib import import_module
 from pathlib import Path
 
 import click
@@ -196,16 +195,17 @@ def verify_folder(data: Path, genesis: Path) -> LedgerReport:
         CareTraceError: there is no ledger, it is another network's, or its node runs.
     """
     content = read_input(genesis, GENESIS_BYTES_MAX)
-    # Imported late, by name: it loads the contracts and LevelDB, which no other command needs.
-    inspect = import_module("node.runtime.ledger")
-    if not (data / inspect.LEDGER_FOLDER).is_dir():
+    # Imported late: it loads the contracts and LevelDB, which no other command needs.
+    from node.runtime import ledger as stored_ledger
+
+    if not (data / stored_ledger.LEDGER_FOLDER).is_dir():
         # LevelDB would create the folder.
         where = "--data with the folder data in a stopped node's home, or a copy of it"
         raise CareTraceError("database.lost", f"{data} contains no ledger", hint=where)
     try:
         with Progress("verified", "blocks") as progress:
-            found = inspect.verify_folder(data, content, progress.tell)
-    except inspect.InspectError as error:
+            found = stored_ledger.verify_folder(data, content, progress.tell)
+    except stored_ledger.InspectError as error:
         hint = (
             "its node is running: use caretrace ledger verify without --data"
             if error.code == "database.locked"

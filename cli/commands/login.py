@@ -2,7 +2,6 @@
 
 import os
 import sys
-from importlib import import_module
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -69,13 +68,14 @@ def try_login(session: Session, secret_file: Path | None, token_file: TextIO | N
     if not settings.issuer or not (token_file or settings.client_id):
         missing = "client_id" if settings.issuer else "issuer"
         raise CareTraceError("config.invalid", f"{home.config_file} has no gateway.{missing}", hint=_PAGE)
-    # Imported late, by name: it loads the library that reads tokens.
-    checks = import_module("node.runtime.login_checks")
+    # Imported late: it loads the library that reads tokens.
+    from node.runtime import login_checks
+
     if token_file:
         token = "".join(token_file.read(_LINE_MAX).strip().removeprefix("Bearer ").split())
-        report = checks.check_access_token(home, settings, token)
+        report = login_checks.check_access_token(home, settings, token)
     else:
-        report = checks.check_pages_login(home, settings, read_client_secret(secret_file), visit)
+        report = login_checks.check_pages_login(home, settings, read_client_secret(secret_file), visit)
     works = all(each.state != "bad" for each in report.checks)
     claims = facts((printable(name), _short(value)) for name, value in report.claims.items())
     rows = [each._replace(state=Verdict(each.state)) for each in report.checks]

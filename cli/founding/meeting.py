@@ -6,7 +6,6 @@ Tags and field names are sent. In them, a "number" is a nonce, and a "promise" i
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from importlib import import_module
 from typing import Annotated, Protocol, TypeVar
 
 import msgspec
@@ -190,8 +189,10 @@ class Meeting:
 @contextmanager
 def meeting_of(node_seed: bytes, secret: bytes) -> Iterator[Meeting]:
     """Open a session for a founding or an admission. If this side fails, the others learn why."""
-    # Imported late, by name: it loads libp2p, which takes a second that no other command should spend.
-    with import_module("node.runtime.founding_connections").Lines(node_seed, secret) as lines:
+    # Imported late: it loads libp2p, which takes a second that no other command should spend.
+    from node.runtime import founding_connections
+
+    with founding_connections.Lines(node_seed, secret) as lines:
         meeting = Meeting(lines)
         try:
             yield meeting

@@ -6,7 +6,6 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -205,9 +204,11 @@ def _password(setup: Setup, file: Path) -> bytes:
 def set_login(setup: Setup) -> str:
     """Connect the OpenID provider, with one real login."""
     _require_address(setup)
-    # Imported late, by name: it loads the library that reads tokens.
-    checks, old = import_module("node.runtime.login_checks"), setup.config.gateway
-    changes = _provider(setup, checks.check_issuer)
+    # Imported late: it loads the library that reads tokens.
+    from node.runtime import login_checks
+
+    old = setup.config.gateway
+    changes = _provider(setup, login_checks.check_issuer)
     say(f"The provider needs a client with the redirect address {old.url}/login/back")
     changes |= _in("gateway", client_id=setup.ask("Client id", "--client-id", old.client_id or None))
     stored = Path(setup.gateway.get("--client-secret"))
@@ -221,12 +222,12 @@ def set_login(setup: Setup) -> str:
         return setup.tried(changes).gateway
 
     say("Log in once, as a physician.")
-    report = checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
+    report = login_checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
     if secret and report.is_client_refused:
         other = "client_secret_basic" if old.client_auth == "client_secret_post" else "client_secret_post"
         say(f"The provider has refused the client. Log in once more, to try {other}.")
         changes |= _in("gateway", client_auth=other)
-        report = checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
+        report = login_checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
     _report(report.checks)
     keep = partial(setup.gateway.keep, content=f"{secret}\n".encode(), is_secret=True)
     setup.gateway.set("--client-secret", keep("client-secret") if secret else None)

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Sequence
-from importlib import import_module
 from pathlib import Path
 
 import click
@@ -91,7 +90,9 @@ def adopt(
 def _vault_of(home: Home, config: Config) -> Vault:
     """Open the vault's files for writing, without removing those that a running node is just writing."""
     if not isinstance(config.vault, str):
-        return Vault(import_module("node.runtime.vaults").open_bucket(home, config.vault, os.environ))
+        from node.runtime import vaults
+
+        return Vault(vaults.open_bucket(home, config.vault, os.environ))
     mount = mounts_of(home, config)["vault"]
     mount.require()
     mount.path.mkdir(mode=0o700, parents=True, exist_ok=True)

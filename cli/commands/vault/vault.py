@@ -3,7 +3,6 @@
 import os
 import secrets
 from dataclasses import replace
-from importlib import import_module
 from pathlib import Path
 from urllib.parse import quote
 
@@ -153,8 +152,9 @@ def unpack(home: Path | None, passphrases: Passphrases) -> Answer:
     place = home_of(home)
     if running_pid(place):
         raise usage_error(f"a node runs in {place.path}", f"caretrace stop {home_option(place.path)}")
-    # Imported late, by name: a command does not load the node's components unless it needs them.
-    vaults = import_module("node.runtime.vaults")
+    # Imported late: a command does not load the node's components unless it needs them.
+    from node.runtime import vaults
+
     keys = [*map(load_key_file, (place.key_file, *place.retired_key_files))] if vaults.needs_keys(place) else []
     # Only root may read the passphrase of a service.
     opened = tuple(each["encryption"] for each in passphrases.open_together(keys, "the node")[0])
