@@ -1,17 +1,14 @@
-"""Records outside the ledger: how they are filed, who gets their keys, and how they are erased.
+"""Records off the ledger: how they are ingested, who gets their keys, and how they are erased.
 
-* A record comes in: ``filing`` takes the request, and ``filing_plan`` decides what happens to each content. It finds
-  similar ones in ``fact_index``, asks ``record_identity`` whether the record is new, and ``classification`` for
-  categories, days and labels. ``deposits`` encrypts it, and ``registrations`` keeps it until the ledger has decided
-  (``new_ids``, if it must be filed again). ``medicines`` inserts its Medication. ``misfiled`` corrects wrong
-  results later.
-* It is stored in ``node.hospital.vault``. ``held_records`` opens and checks it.
-* ``clearance`` decides whether it may go out, also by the ``closures`` of frozen files and misfiled records.
-* ``guardian_limits`` decides what is closed to parents and other guardians.
-* It goes out: ``record_search`` finds it in ``search_index``, ``access`` releases it to a reader, and ``copies``
-  gives it to another member. ``erasure`` destroys it.
-  Each file has the messages that nodes exchange about its subject.
-  ``access`` uses ``expected_permits`` to serve in the block of the request, and ``content_kinds`` for titles.
-* Labels: ``labels`` keeps their keys, and creates and reads tags. ``newcomers`` fetches the keys of new patients.
-  ``sensitive`` finds the records that an exclusion of a topic would shut.
+* Ingestion: ``ingest`` takes an ``ingest_request``, and ``ingest_planner`` decides what happens to each content. It
+  finds similar records (``chart_view``, ``fact_store``, ``identity_index``), and asks ``record_identity`` whether the
+  record is new, and ``classification`` for categories, dates and labels. ``ingest_executor`` has ``uploads`` encrypt
+  it, and ``registrations`` keeps it until the ledger has decided. ``misfiled`` corrects mistakes later.
+* Storage is in ``node.hospital.vault``. ``held_records`` decrypts records. ``scrubbing`` and ``inspection`` check them.
+* Policy: ``release_policy`` decides whether a record may leave this member, together with ``chart_holds``,
+  ``guardian_limits`` and ``delayed_release``.
+* Reads: ``record_search`` finds records in ``search_index``. The reader's ``fetcher`` sends ``read_messages`` to the
+  custodian's ``key_release``. ``copies`` replicates a record to another member, and ``erasure`` destroys it.
+* Sensitivity labels: ``labels`` provides tags and exchanges keys, using ``label_keys``, ``label_tags``, ``label_usage``
+  and ``label_rules``. ``sensitive`` finds the records that an exclusion of a topic would cover.
 """

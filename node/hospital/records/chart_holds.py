@@ -1,7 +1,8 @@
-"""Stores what a hospital has closed for everybody: frozen files, and records that are another patient's.
+"""Chart holds, which block all reads of a frozen chart or of a record in the wrong patient's chart.
 
-The ledger shows neither. So the hospital signs each closure and sends it to all members. They apply it to their copies,
-and return it to a node that was restored from an older backup (docs/spec/records.md, Closures).
+Holds are not on the ledger. The hospital signs each hold and sends it to all members. They apply it to their copies,
+and return it to a node that was restored from an older backup. Stored and signed names call a hold a "closure"
+(docs/spec/records.md, Closures).
 """
 
 import logging
@@ -44,9 +45,9 @@ _KIND = "closure"
 
 
 class Closure(Value, frozen=True):
-    """What a member says about a file (a DID), or about a record (its first version). Its newest word counts.
+    """A member's hold on a chart (a DID) or a record (its first version). The member's newest one applies.
 
-    For a file, ``count`` is 1 while it is frozen. For a record, so many of its first versions are closed.
+    For a chart, ``count`` is 1 while it is frozen. For a record, the first ``count`` versions are blocked.
     """
 
     member: MemberName
@@ -56,7 +57,7 @@ class Closure(Value, frozen=True):
 
 
 class SignedClosure(Value, frozen=True):
-    """A closure, with the signature of a service key of its member."""
+    """A hold, with the signature of a service key of its member."""
 
     closure: Closure
     key: Bytes32
@@ -64,7 +65,7 @@ class SignedClosure(Value, frozen=True):
 
 
 class StoredClosure(msgspec.Struct, frozen=True):
-    """A closure here. Only its own member has the ``cause``, and knows which members still have to get it."""
+    """A stored hold. Only the issuing member has the ``cause``, and the pending recipients in ``owed_to``."""
 
     signed: SignedClosure
     cause: Cause | None = None
@@ -75,7 +76,7 @@ _Page = Annotated[tuple[SignedClosure, ...], msgspec.Meta(max_length=2 * PAGE_LE
 
 
 class ClosureExchange(Value, frozen=True):
-    """Gives a member closures. With ``after``, it asks for those of both members whose subjects come after it."""
+    """Sends holds to a peer. With ``after``, it requests both members' holds on subjects after that one."""
 
     closures: _Page
     height: Uint
@@ -92,7 +93,7 @@ CLOSURES_SERVICE: PeerService[ClosureExchange, tuple[SignedClosure, ...] | None]
 
 
 class Closures(Follower[str]):
-    """The closures that this member knows. As a follower, it exchanges them with each other member."""
+    """Stores the holds that this member knows. As a worker, it exchanges them with each other member."""
 
     name = "closures"
     rescan_s = 30.0
@@ -106,20 +107,20 @@ class Closures(Follower[str]):
         self._tell_of_reads = tell_of_reads
         self._rows = data_keys.rows(_KIND)
         self._changing = trio.Lock()
-        # The members whose closures this run has fetched, and those that have all of this member's.
+        # The members whose holds this run has fetched, and those that have all of this member's.
         self._fetched, self._informed = set[str](), set[str]()
         self._has_asked = trio.Event()
 
     # The next methods block on the disk.
 
     def freezes(self, patient: bytes) -> list[StoredClosure]:
-        """Return the freezes of a file that are in force, of any member."""
+        """Return the freezes of a chart that are in force, of any member."""
         return [each for each in self._load(patient) if each.signed.closure.count]
 
     def is_frozen(self, patient: bytes, custodian: str = "") -> bool:
-        """Tell whether a freeze closes this member's records of a file, or its copies of a ``custodian``'s.
+        """Tell whether a freeze blocks this member's records in a chart, or its copies of a ``custodian``'s.
 
-        Attack: a member that has added one record to a file closes those of all other hospitals.
+        Attack: a member that has added one record to a chart blocks those of all other hospitals.
         """
         state, holders = self._context.state, {custodian or self._context.member, self._context.member}
         return any(
@@ -128,7 +129,7 @@ class Closures(Follower[str]):
         )
 
     def frozen_files(self) -> list[StoredClosure]:
-        """Return the freezes of all files that are in force, the newest first."""
+        """Return the freezes of all charts that are in force, the newest first."""
         found = (each for each in self._all() if each.signed.closure.count)
         files = (each for each in found if PEOPLE.get(self._context.state, each.signed.closure.subject))
         return sorted(files, key=lambda each: -each.signed.closure.time_ms)
@@ -148,12 +149,12 @@ class Closures(Follower[str]):
         return (each for _, row in self._rows.items() for each in _decode(row))
 
     def _keep(self, new: StoredClosure) -> None:
-        """Store a closure, unless its member has said something newer."""
+        """Store a hold, unless a newer one from the same member is stored."""
         closure, state = new.signed.closure, self._context.state
         try:
             known = self._load(closure.subject)
         except (RowDamagedError, DataKeyDamagedError) as error:
-            log.warning("a damaged row of closures is replaced by what another member keeps: %s", error)
+            log.warning("a damaged row of chart holds is replaced with another member's copy: %s", error)
             known = []
         same = [each for each in known if are_one(each.signed.closure.member, closure.member, state)]
         if all(each.signed.closure.time_ms < closure.time_ms for each in same):
@@ -162,14 +163,14 @@ class Closures(Follower[str]):
     def _store(self, subject: bytes, closures: list[StoredClosure]) -> None:
         self._rows.put(subject, msgspec.msgpack.encode(closures))
 
-    # --- Closing ------------------------------------------------------------------------------------------------------
+    # --- Placing holds ------------------------------------------------------------------------------------------------
 
     async def freeze(self, patient: bytes, cause: Cause, *, is_frozen: bool = True) -> None:
-        """Close a file for everybody, or end this member's freeze of it."""
+        """Freeze a chart for everybody, or end this member's freeze of it."""
         await self._close(patient, int(is_frozen), cause)
 
     async def misfile(self, versions: Sequence[bytes], count: int, right_patient: bytes | None) -> None:
-        """Close the first ``count`` versions of another patient's record, and tell that patient who has read it."""
+        """Block the first ``count`` versions of another patient's record, and tell that patient who has read it."""
         await self._close(versions[0], count, None)
         if right_patient:
             await in_thread(self._tell_of_reads, right_patient, versions)
@@ -188,7 +189,7 @@ class Closures(Follower[str]):
                 self.want(*others)
 
     async def adopt(self, old: DataKeys) -> None:
-        """Add the closures in a predecessor's store."""
+        """Add the holds in a predecessor's store."""
         rows = await in_thread(lambda: [row for _, row in old.rows(_KIND).items()], reads_only=True)
         await self._accept([each.signed for row in rows for each in _decode(row)])
 
@@ -199,18 +200,18 @@ class Closures(Follower[str]):
     # --- The exchange -------------------------------------------------------------------------------------------------
 
     async def wait_for_others(self) -> None:
-        """Wait briefly until each member was asked. A restored home lacks closures, and so does one that was down."""
+        """Wait briefly until each member was asked. A restored home lacks holds, and so does one that was down."""
         with trio.move_on_after(START_WAIT_S):
             await self._has_asked.wait()
 
     @override
     async def keys_due(self) -> set[str]:
-        """Return the members with which no exchange has ended since the start, or since the newest closure."""
+        """Return the members with which no exchange has ended since the start, or since the newest hold."""
         return {*self._others()} - self._informed
 
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
-        """Exchange closures with these members. One that is offline, or runs 0.6.0, is due again at the next scan."""
+        """Exchange holds with these members. One that is offline, or runs 0.6.0, is due again at the next scan."""
         due = {*keys} & await self.keys_due()
         self._informed |= due
         try:
@@ -221,7 +222,7 @@ class Closures(Follower[str]):
         return []
 
     async def _exchange_with(self, member: str) -> bool:
-        """Fetch once what a member keeps, and send it the closures that it lacks. Return whether it has answered."""
+        """Fetch a member's holds once, and send it the pending ones. Return whether it responded."""
 
         async def ask(closures: tuple[SignedClosure, ...], after: bytes | None) -> tuple[SignedClosure, ...] | None:
             request = ClosureExchange(closures, self._context.ledger.head.height, after)
@@ -253,7 +254,7 @@ class Closures(Follower[str]):
 
     @CLOSURES_SERVICE.handler
     async def on_exchange(self, peer: str, request: ClosureExchange) -> tuple[SignedClosure, ...] | None:
-        """Store a member's closures, and return a page of its own and of this member's."""
+        """Store a member's holds, and return a page of its own and of this member's."""
         if request.closures and not await self._context.catch_up(request.height):
             return None
         await self._accept(request.closures)
@@ -267,7 +268,7 @@ class Closures(Follower[str]):
         return tuple(each for each in wanted if each.closure.subject in subjects)
 
     async def _accept(self, closures: Sequence[SignedClosure]) -> list[bytes]:
-        """Store the valid closures, and return their subjects."""
+        """Store the valid holds, and return their subjects."""
 
         def accept() -> list[bytes]:
             valid = [*filter(self._is_valid, closures)]
@@ -279,7 +280,7 @@ class Closures(Follower[str]):
             return await in_thread(accept) if closures else []
 
     def _is_valid(self, signed: SignedClosure) -> bool:
-        """Attack: a member returns a closure that this one never made, or a false end of a freeze."""
+        """Attack: a member returns a hold that this one never made, or a false end of a freeze."""
         state, closure = self._context.state, signed.closure
         owner = MEMBER_KEYS.get(state, signed.key)
         if owner is None or (owner.kind, owner.member) != ("service", closure.member):
@@ -289,7 +290,7 @@ class Closures(Follower[str]):
         try:
             verify_signature(signed.key, _preimage(self._context.custodian.chain_id, closure), signed.signature)
         except SignatureError:
-            log.warning("a closure in the name of %s has a false signature", closure.member)
+            log.warning("a chart hold in the name of %s has an invalid signature", closure.member)
             return False
         return bool(PEOPLE.get(state, closure.subject) or RECORDS.get(state, closure.subject))
 

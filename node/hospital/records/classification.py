@@ -62,8 +62,8 @@ def filed_by(resource: dict[str, Any], about: About, now_ms: int, version: int) 
 
 # --- Labels of records that belong together ---------------------------------------------------------------------------
 # The labels of a whole go down to all its parts. The labels of a part go up, because a report repeats its results. They
-# do not go down again: one HIV test shuts the report, but not the potassium in it. A stay and a medicine only pass
-# their labels down. The category ``genetics`` counts as a label.
+# do not go down again: one HIV test excludes the report, but not the potassium in it. An encounter and a medicine only
+# pass their labels down. The category ``genetics`` counts as a label.
 
 
 class Topics(NamedTuple):
@@ -92,14 +92,14 @@ class Relations(Protocol):
         """Return the reports or letters that a record is a part of."""
 
     def followers(self, record: str) -> Iterable[str]:
-        """Return the records of a stay, or the prescriptions of a medicine."""
+        """Return the records of an encounter, or the prescriptions of a medicine."""
 
     def follows(self, record: str) -> Iterable[str]:
-        """Return the stay and the medicine of a record."""
+        """Return the encounter and the medicine of a record."""
 
 
 def spread(delivered: Mapping[str, Topics], file: Relations) -> dict[str, Topics]:
-    """Return the labels of the delivered records, and of all others that get one more."""
+    """Propagate labels between related records. Return those of the delivered and the changed records."""
     passing = _Passing(delivered, file)
     for record in delivered:
         for whole in (*file.wholes(record), *file.follows(record)):
@@ -173,7 +173,7 @@ class DeniedTopics:
             self._data_keys.keep_known(self._name(record), " ".join(denied).encode())
 
     def applied(self, record: bytes, about: About) -> About:
-        """Return how a correction of a record is filed, without denied topics that were only guessed again."""
+        """Return the metadata for a record's correction, without denied topics that were only guessed again."""
         stated = {*about.categories, *about.sensitivities} - {*about.guessed}
         denied = ({*self.find(record)} - stated) | {*about.not_about}
         categories, labels = (
@@ -186,8 +186,8 @@ class DeniedTopics:
 
 
 # --- Misfiled records -------------------------------------------------------------------------------------------------
-# Earlier releases, and programs that state category, date and labels themselves, have stored records whose filing does
-# not match their content.
+# Earlier releases, and clients that state category, date and labels themselves, have stored records whose
+# classification does not match their content.
 
 
 UNRECOGNISED = "document"
@@ -195,11 +195,11 @@ UNRECOGNISED = "document"
 
 
 class ReviewedRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """One record that is a FHIR resource, and how it should be filed.
+    """One record that is a FHIR resource, and how it should be classified.
 
     Attributes:
         wrong: what must be corrected: ``category``, ``date`` or ``sensitivity``; empty if everything is right.
-        guesses: what was guessed because the resource does not state it, in words.
+        guesses: what was guessed because the resource does not state it, as text.
         is_withdrawn: whether its source says that it was entered in error.
     """
 
@@ -213,7 +213,7 @@ class ReviewedRecord(msgspec.Struct, frozen=True, kw_only=True):
     is_withdrawn: bool
 
     def corrected(self, record: bytes) -> About:
-        """Return how a correction of the record is filed; ``record`` is its id."""
+        """Return the metadata for a correction of the record; ``record`` is its id."""
         return replace(self.right, amends=record, withdraws=self.is_withdrawn, overrides=("category", "date"))
 
 
@@ -228,7 +228,7 @@ class MisfiledRecords:
         data_keys: DataKeys,
         wall_ms: Callable[[], int],
     ) -> None:
-        """Look at one member's custody."""
+        """Review the records that ``custodian`` holds."""
         self._custodian = custodian
         self._ledger = ledger
         self._held = held
@@ -239,7 +239,7 @@ class MisfiledRecords:
     def review(
         self, record: bytes, unstated: Collection[str] = (), not_about: Collection[str] = ()
     ) -> ReviewedRecord | None:
-        """Read a record again, and compare its content with how it is filed.
+        """Read a record again, and compare its content with its classification.
 
         Stored categories stay in addition to those of the resource, because somebody may have chosen them by hand.
         Categories in ``unstated`` do not stay. Topics in ``not_about``, and those that the hospital has denied before,

@@ -30,10 +30,10 @@ class ContentKind(NamedTuple):
 
 
 def kind_of_blob(data_key: bytes, commitment: bytes, beginning: bytes, size_bytes: int) -> ContentKind:
-    """Return the type and title of a record from the first piece of its ciphertext, which has ``size_bytes`` in all.
+    """Return the type and title of a record from the first chunk of its ciphertext, which has ``size_bytes`` in all.
 
     Raises:
-        BlobError: the piece is damaged, or does not match the commitment on the ledger.
+        BlobError: the chunk is damaged, or does not match the commitment on the ledger.
     """
     if len(beginning) == size_bytes:
         return kind_of(b"".join(decrypt_stream(data_key, [beginning], commitment)))

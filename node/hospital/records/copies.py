@@ -70,7 +70,7 @@ class CopyRequest(Value, frozen=True):
 
 
 class CopiedKey(Value, frozen=True, tag="copy"):
-    """The data key, sealed to the new holder, with the content's length and its clinical day, if known."""
+    """The data key, wrapped for the new holder, with the content's length and its clinical day, if known."""
 
     sealed_key: SealedKey
     size_bytes: Uint
@@ -91,7 +91,7 @@ ARRIVALS_MAX = 8
 # Each copy begins with two requests. A member answers 100 requests a second, and consensus needs some of them.
 BEGIN_EVERY_S = 0.04
 CHECKED_BYTES_MAX = 64 << 20
-"""Of a longer ciphertext, a holder confirms only the length. Reading all of it would delay the answer too much."""
+"""Of a longer ciphertext, a holder confirms only the length. Reading all of it would delay the response too much."""
 
 T = TypeVar("T", Chunk, CopiedKey)
 
@@ -124,13 +124,13 @@ class FetchProgress(NamedTuple):
 
 
 class _Arrival:
-    """The part of a copy that has arrived so far. Each piece is checked before it is stored.
+    """The part of a copy that has arrived so far. Each chunk is checked before it is stored.
 
     Attributes:
         data_key: the data key of the record.
         location: where the copy is being stored.
         before: the location of this member's earlier copy, if that is damaged or lost.
-        source: the member that sent the last piece, and will be asked for the next one.
+        source: the member that sent the last chunk, and will be asked for the next one.
         size_bytes: the length of the ciphertext.
         come_bytes: how much of it has arrived.
     """
@@ -166,10 +166,10 @@ class _Arrival:
         return self.come_bytes == self.size_bytes
 
     async def take(self, chunk: Chunk) -> None:
-        """Add the next piece.
+        """Add the next chunk.
 
         Raises:
-            BlobError: it is not a piece of the record.
+            BlobError: it is not a chunk of the record.
             VaultError: it could not be written.
         """
         await in_thread(self._opener.update, chunk.data)
@@ -204,7 +204,7 @@ class Copies:
         self._data_keys = data_keys
         self.wholes = wholes
         self.on_kept: list[Callable[[bytes], None]] = []
-        """They get each record that has arrived completely."""
+        """Callbacks for each record whose copy is complete."""
         self._fetching = trio.Lock()
         self._arrivals: dict[bytes, _Arrival] = {}
         # By record: the members that sent wrong content, with the error.
@@ -214,7 +214,7 @@ class Copies:
 
     @COPY_SERVICE.handler
     async def on_request(self, peer: str, request: CopyRequest) -> CopiedKey | Chunk | PeerRefusal:
-        """Send the key, or a piece of ciphertext, to a member that should hold a record."""
+        """Send the key, or a chunk of ciphertext, to a member that should hold a record."""
         try:
             await self._gatekeeper.be_ready(request.height)
             held = self._held(request.record, peer, must_be_permitted=request.offset != INTACT_OFFSET)
@@ -233,7 +233,7 @@ class Copies:
                     why = "the patient has not permitted this member to have a copy"
                     raise CopyError("record.not_permitted", why if code == DENIED else words_for(code))
                 key = await in_thread(self._data_keys.get, request.record)
-                log.info("%s is given the key of record %s, which it holds too", peer, request.record.hex())
+                log.info("sending %s the key for its copy of record %s", peer, request.record.hex())
                 # Attack: an older release decides by the ledger alone, so it would serve the copy to excluded readers.
                 lacks_details = location.details and (peer, request.record) not in self._asked_for_details
                 if lacks_details and not is_rescue:
@@ -245,10 +245,10 @@ class Copies:
             data = b"" if is_over else await in_thread(self._vault.read, location.blob, request.offset)
             return Chunk(size_bytes, data)
         except (WithheldError, CopyError) as error:
-            log.warning("no copy for %s: %s", peer, error.code)
+            log.warning("refused to send a record copy to %s: %s", peer, error.code)
             return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
         except VaultError as error:
-            log.error("a copy for %s: %s", peer, error)
+            log.error("cannot send a record copy to %s: %s", peer, error)
             return PeerRefusal("record.not_held", "this member does not have the record's content or key")
 
     def _check(self, record: bytes, location: Location) -> int:
@@ -275,7 +275,7 @@ class Copies:
             raise CopyError("record.erased", "the patient has asked for the record's erasure")
         time_s = self._context.ledger.head.header.time_ms // 1000
         if must_be_permitted and must_give_back(self._context.state, member, record, entry, time_s):
-            raise CopyError("record.not_permitted", f"the patient has taken back the copy at {member}")
+            raise CopyError("record.not_permitted", f"the patient has revoked the copy at {member}")
         return _HeldRecord(entry, members)
 
     def _sealed(self, peer: str, record: bytes, entry: RecordEntry, data_key: bytes, location: Location) -> CopiedKey:
@@ -348,8 +348,8 @@ class Copies:
 
     def _distrust(self, record: bytes, source: str, error: BlobError | SealError) -> None:
         """Attack: a holder sends something other than the record. Ask the others first from now on."""
-        log.error("%s gave something else than record %s: %s", source, record.hex(), error)
-        lie = CopyError(error.code, f"{source} gave something else than the record: {error}")
+        log.error("%s sent data that does not match record %s: %s", source, record.hex(), error)
+        lie = CopyError(error.code, f"{source} sent data that does not match the record: {error}")
         self._false_answers.setdefault(record, {})[source] = lie
 
     def _size_bytes(self, record: bytes) -> int:
@@ -369,7 +369,7 @@ class Copies:
                     break
                 raise
             if not chunk.data or arrival.come_bytes + len(chunk.data) > arrival.size_bytes:
-                raise BlobChangedError("less or more than the content was sent")
+                raise BlobChangedError("the received content has the wrong length")
             await arrival.take(chunk)
             if trio.current_time() >= until:
                 break
@@ -416,7 +416,7 @@ class Copies:
     def _opened(self, record: bytes, entry: RecordEntry, copied: CopiedKey) -> bytes:
         # Attack: with a false day, consents for records of other years would permit reading the copy.
         if copied.date and int(copied.date[:4]) != entry.year:
-            raise BlobChangedError("its day is not of the year that the ledger states")
+            raise BlobChangedError("its date is not in the year that the ledger states")
         meant = CopyFor(self._context.custodian.chain_id, record, self._context.member, entry.commitment)
         return open_copied_key(self._context.custodian.encryption_secrets, copied.sealed_key, meant)
 
@@ -460,7 +460,7 @@ class Copies:
                 continue
             if isinstance(answer, kind):
                 return answer, member
-            errors.append(CopyError("record.changed", f"{member} answered something else"))
+            errors.append(CopyError("record.changed", f"{member} sent an unexpected response"))
         if offset in (None, DETAILS_OFFSET) and liars:
             raise next(iter(liars.values()))
         # Report members that did not answer first, because they may send the record later.

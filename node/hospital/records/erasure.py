@@ -109,11 +109,11 @@ def _remove_ciphertext(vault: Vault, record: bytes, blob: bytes) -> None:
         raise
     except VaultUnreachableError as error:
         # The key is destroyed anyway: without it, nobody can read the ciphertext that stays in the vault.
-        log.warning("the ciphertext of record %s stays in the vault, and opens no more: %s", record.hex(), error)
+        log.warning("the ciphertext of record %s stays in the vault, but is unreadable: %s", record.hex(), error)
 
 
 _REQUESTS = b""
-"""The key for all requests that the ledger lists. The other keys are patients with copies here."""
+"""The job for all erasure requests on the ledger. The other jobs are patients with copies here."""
 
 
 class Erasures(Follower[bytes]):
@@ -141,14 +141,14 @@ class Erasures(Follower[bytes]):
         self._data_keys = data_keys
         self._retention = retention
         self._held_copies = copies
-        # By record: when our submitted answer expires (seconds since 1970).
+        # By record: when our submitted response expires (seconds since 1970).
         self._answered_until_s: dict[bytes, int] = {}
         # By patient: the copies at this member.
         self._copies: dict[bytes, set[bytes]] = {}
         self._silent: set[str] = set()
         self._reported_as_last: set[bytes] = set()
         self.adopting: set[str] = set()
-        """Predecessors whose backups are not taken in yet. Their erasures wait, because the keys are still there."""
+        """Predecessors whose backups are not imported yet. Their erasures wait, because the keys are still there."""
 
     @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
@@ -183,7 +183,7 @@ class Erasures(Follower[bytes]):
 
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
-        """Erase and answer. A key is unfinished until the ledger shows all its answers."""
+        """Erase records and respond on the ledger. A job is unfinished until all its responses are committed."""
         now_s = self._context.now_s()
         self._silent = set()
         self._answered_until_s = {
@@ -192,7 +192,7 @@ class Erasures(Follower[bytes]):
         return [key for key in keys if await (self._answer_all() if key == _REQUESTS else self._give_back_all(key))]
 
     async def _give_back_all(self, patient: bytes) -> bool:
-        """Destroy the copies that a patient no longer permits. Return True if the ledger lacks an answer."""
+        """Destroy the copies that a patient no longer permits. Return True if the ledger lacks a response."""
         records = tuple(self._copies.get(patient, ())) if version_in_force(self._ledger.state) >= 3 else ()
         return any([await self._give_back(record) for record in records])
 
@@ -211,18 +211,18 @@ class Erasures(Follower[bytes]):
 
     def _known(self, record: bytes) -> RecordFacts | None:
         with suppress(SealError):
-            # A denial that only may mean the record's label shuts the copy to readers, but must not destroy it.
+            # A denial that might match the record's label blocks reads of the copy, but must not destroy it.
             return replace(Knowledge(self._ledger.state, self._data_keys).kept(record).known, marks=())
         return None
 
     async def _answer_all(self) -> bool:
-        """Answer all requests to erase. Return True if the ledger does not show an answer yet."""
+        """Respond to all erasure requests. Return True if a response is not committed yet."""
         names = [name for name in all_names(self._custodian.member, self._ledger.state) if name not in self.adopting]
         return any([await self._answer_list(name) for name in names])
 
     async def _answer_list(self, member: str) -> bool:
         is_waiting = False
-        # Go from the last to the first. If one is finished meanwhile, the last one takes its number, and was already
+        # Go from the last to the first. If one is finished meanwhile, the last one takes its index, and was already
         # seen.
         for number in reversed(range(ERASURE_COUNTS.get(self._ledger.state, member))):
             if number < ERASURE_COUNTS.get(self._ledger.state, member):
@@ -256,7 +256,7 @@ class Erasures(Follower[bytes]):
                 return True
         await in_thread(erase_search_index, self._data_keys, entry.patient)
         await in_thread(destroy, self._vault, self._data_keys, record)
-        log.info("record %s is erased here, as its patient wants", record.hex())
+        log.info("record %s was erased here at its patient's request", record.hex())
         await self._submit_answer(DestroyedRecord(record))
         return True
 
@@ -284,4 +284,4 @@ class Erasures(Follower[bytes]):
         if isinstance(answer, bytes):
             self._answered_until_s[arguments.record] = until_s
         else:
-            log.warning("the answer to an erasure was not taken, and is given again: %s", answer.detail)
+            log.warning("the response to an erasure request was rejected, and will be resubmitted: %s", answer.detail)

@@ -1,4 +1,4 @@
-"""Tries a reader's request before it is in a block, so that its custodian can serve it early."""
+"""Simulates a read request before it is committed, so that its custodian can serve it early."""
 
 from typing import NamedTuple
 
@@ -24,7 +24,7 @@ class ExpectedPermits(NamedTuple):
 
 
 def expect_permits(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermits | None:
-    """Try a practitioner's signed request for records. Return None if it is refused, or is any other call.
+    """Simulate a practitioner's signed read request. Return None if it is refused, or is another transaction.
 
     Attack: a member sends invented requests, so that the custodian pays for servings that the ledger refuses.
     """

@@ -1,46 +1,34 @@
-"""Files delivered contents as records. Imports, the gateway and single files all take this path.
+"""Ingests delivered contents as records. Imports, the gateway and single uploads all take this path.
 
-``filing_plan`` decides what happens to each content. This module carries the plan out, through ``deposits``.
+``ingest_planner`` decides what happens to each content, and ``ingest_executor`` executes the plan.
 """
 
 import logging
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, asynccontextmanager, nullcontext
-from dataclasses import dataclass, replace
+from collections.abc import AsyncGenerator, AsyncIterable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
+from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
-import msgspec
 import trio
 from msgspec.structs import replace as changed
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.record import TAGS_MAX, RegisterRecords
-from caretrace.protocol.refusals import refusal_of
+from caretrace.protocol.record import TAGS_MAX
 from node.formats.analysis.classification import NOT_COMPARED, UNREAD, holds_nothing
 from node.formats.analysis.contents import documents_in
-from node.formats.analysis.identity_keys import NO_FACTS, Address, Facts, facts_in, facts_of, keyed, with_records
-from node.formats.analysis.search_fields import search_facts_of
-from node.formats.analysis.unsearchable import ALL_KINDS
+from node.formats.analysis.identity_keys import NO_FACTS, Address, Facts, facts_in, facts_of
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import BEGINNING_BYTES, RESOURCE_BYTES_MAX, Outline, can_be_read, resource_in
 from node.formats.fhir.patient_matching import Traits, numbers_named, numbers_of, patients_in, traits_of
-from node.hospital.member.batching import Gathering
-from node.hospital.member.custodian import CommitFeed, why_refused
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import PatientNumbers
-from node.hospital.records.chart_holds import Closures
-from node.hospital.records.classification import UNRECOGNISED, MisfiledRecords, ReviewedRecord, filed_by
+from node.hospital.records.classification import ReviewedRecord, filed_by
 from node.hospital.records.filing_plan import (
     ADDING,
     CORRECTING,
-    PLANNED,
-    REPEATING,
     Delivery,
     FilingError,
-    KnownRecords,
     Obstacle,
     PatientFile,
     Plan,
@@ -48,146 +36,36 @@ from node.hospital.records.filing_plan import (
     Step,
     Twins,
     find_twins,
-    own_name,
     plan_labels,
     with_topics,
 )
-from node.hospital.records.held_records import HeldRecords, RecordLinks
-from node.hospital.records.identity_index import VersionFacts
+from node.hospital.records.ingest_executor import Storing
+from node.hospital.records.ingest_request import (
+    NO_WISHES,
+    PIECE_BYTES,
+    Entry,
+    FilingParts,
+    FilingResult,
+    Wishes,
+    as_chunks,
+)
 from node.hospital.records.lost_records import filled_by
 from node.hospital.records.medicines import lacking_medicine, stored_json, with_medicine
 from node.hospital.records.patient_check import has_uncompared, stranger_in
-from node.hospital.records.record_identity import SEVERAL, How, lasting_id, merges_in
-from node.hospital.records.uploads import About, DepositedRecord, Deposits, withdrawal_of
+from node.hospital.records.record_identity import SEVERAL, How, lasting_id
+from node.hospital.records.uploads import About, DepositedRecord
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_state import load_versions
-from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
 
-
-# --- Requests ---------------------------------------------------------------------------------------------------------
-
-
-TURN_WAIT_S = 30.0
 QUICK_BYTES_MAX = 4096
 SMALL_BYTES_MAX = 4 << 20
 """Larger resources are read one at a time, because each needs many times its size in memory."""
 
 
-class Entry(NamedTuple):
-    """A content before it is read, and the statements of its sender. ``system`` and ``url`` say where it is from."""
-
-    delivery: Delivery
-    system: str
-    url: str = ""
-
-
-class Wishes(NamedTuple):
-    """What a sender wants for a whole request.
-
-    Attributes:
-        goes_on: store the other entries if some are unclear or erased.
-        is_dry: only decide.
-        again: erased records that the person ``by`` wants added again, because of the law ``basis``.
-        named_by: the numbers by which it has named the patient. Its records follow if one of them is moved.
-    """
-
-    goes_on: bool = False
-    is_dry: bool = False
-    again: tuple[str, ...] = ()
-    basis: str = ""
-    by: str = ""
-    named_by: Sequence[str] = ()
-
-
-NO_WISHES = Wishes()
-
-
-class PatientTurns:
-    """Lets one request at a time add records of a patient.
-
-    The node compares new records with those that it has. It would add a record twice if both were compared at once.
-    """
-
-    def __init__(self) -> None:
-        """Let nobody wait yet."""
-        self._locks: dict[bytes, trio.Lock] = {}
-        self._gathering = Gathering()
-
-    async def gather(self) -> None:
-        """Wait briefly until the requests for other patients are ready too. A block costs more than a record."""
-        await self._gathering.wait()
-
-    @asynccontextmanager
-    async def wait(self, patient: bytes) -> AsyncIterator[None]:
-        """Wait for a turn, which lasts as long as the context.
-
-        Raises:
-            FilingError: earlier requests have taken too long.
-        """
-        lock = self._locks.setdefault(patient, trio.Lock())
-        with trio.move_on_after(TURN_WAIT_S) as waiting:
-            await lock.acquire()
-        if waiting.cancelled_caught:
-            detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
-            raise FilingError(Obstacle.BUSY, "http.busy", detail)
-        try:
-            with self._gathering.preparing():
-                yield
-        finally:
-            lock.release()
-            if not lock.locked():
-                self._locks.pop(patient, None)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FilingParts:
-    """The parts of a node that file records."""
-
-    ledger: Ledger
-    commits: CommitFeed
-    deposits: Deposits
-    known: KnownRecords
-    held: HeldRecords
-    misfiled: MisfiledRecords
-    closures: Closures
-    wholes: RecordLinks
-    patient_numbers: PatientNumbers
-    turns: PatientTurns
-    wall_ms: Callable[[], int]
-
-
-class FilingResult(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of one delivery.
-
-    Attributes:
-        deposited: the version that has this content; None if nothing was stored or found.
-        answer: what the delivery was to its record (``node.hospital.records.record_identity.Answer``).
-        first: the lasting id of the record: that of its first version.
-        version: the position of ``deposited`` among the versions, from 1.
-        amends: the version that was replaced.
-        guesses: what was guessed about its filing, in words.
-        why: the reason for the answer, or the question.
-        candidates: the records that a question is about.
-        inherited: the labels that it got from other records.
-    """
-
-    deposited: DepositedRecord | None
-    answer: str
-    first: str
-    version: int
-    amends: bytes | None = None
-    guesses: tuple[str, ...] = ()
-    why: str = ""
-    candidates: tuple[str, ...] = ()
-    inherited: tuple[str, ...] = ()
-    moved_from: str = ""
-
-
 class Filing:
-    """Stores contents as records, filed by their content."""
+    """Ingests contents: checks the patient, classifies and deduplicates them, and stores them as records."""
 
     def __init__(self, parts: FilingParts) -> None:
         """Store records for a node's member."""
@@ -210,14 +88,14 @@ class Filing:
             DeliveryError, DepositError, LabelError, LabelKeyError, VaultFullError: an entry is refused.
         """
         largest = max(len(entry.delivery.content) for entry in entries)
-        # Always take the limit for large contents before the turn. Otherwise two requests could wait for each other.
+        # Always take the limit for large contents before the lock. Otherwise two requests could wait for each other.
         async with self._reading(largest), self._turns.wait(entries[0].delivery.about.patient):
             return await self._deliver(entries, wishes)
 
     async def take(self, content: AsyncIterable[bytes], entry: Entry, wishes: Wishes, *, once: bool) -> FilingResult:
         """Store a content of any length. Without ``once`` it is a new record, or the correction that ``amends`` says.
 
-        Raises the same errors as ``deliver``.
+        Raises the same errors as ``ingest``.
         """
         once = (once or bool(wishes.again)) and entry.delivery.about.amends is None
         replay = _Replay(content)
@@ -230,15 +108,15 @@ class Filing:
                     return await self._noted(await self._add(await self._read(whole)), wishes)
                 async with self._turns.wait(entry.delivery.about.patient):
                     return (await self._deliver([whole], wishes))[0]
-        # ``replay`` has it too, and a second copy would stay in memory until everything is sealed.
+        # ``replay`` has it too, and a second copy would stay in memory until everything is encrypted.
         beginning = beginning[:BEGINNING_BYTES]
         outline = Outline() if can_be_read(beginning) else None
         return await self._noted(await self._take_stream(replay, entry, wishes, outline, once=once), wishes)
 
     async def move(self, record: bytes, patient: bytes, content: bytes) -> FilingResult:
-        """Add a record's content to another patient's file with the same filing, and withdraw the record.
+        """Add a record's content to another patient's chart with the same classification, and withdraw the record.
 
-        It is safe to call this again after an interruption. Raises the same errors as ``deliver``.
+        It is safe to call this again after an interruption. Raises the same errors as ``ingest``.
         """
         known, entry = self._parts.known, RECORDS.get(self._parts.ledger.state, record)
         assert entry is not None, "the caller has found the record"
@@ -251,10 +129,10 @@ class Filing:
     async def refile(
         self, record: bytes, unstated: tuple[str, ...], not_about: tuple[str, ...], by: str
     ) -> FilingResult:
-        """Replace a record by one with the same content and the right filing. Do nothing if it is already right.
+        """Replace a record by one with the same content and the right classification, unless that is already right.
 
         The categories ``unstated`` are not kept. The person ``by`` says that the record is ``not_about`` some topics.
-        Raises the same errors as ``deliver``.
+        Raises the same errors as ``ingest``.
         """
         entry, first = RECORDS.get(self._parts.ledger.state, record), self._parts.known.first_of(record)
         assert entry is not None, "the caller has found the record"
@@ -277,7 +155,7 @@ class Filing:
         )
 
     async def _noted(self, made: FilingResult, wishes: Wishes) -> FilingResult:
-        """Store by which numbers a new record or version came, where ``Storing`` has not stored it with the record."""
+        """Store the MRNs under which a new version arrived, unless the executor has already stored them."""
         if made.deposited and made.answer in ADDING | CORRECTING:
             await self._parts.patient_numbers.note_delivery([made.deposited.record], wishes.named_by)
         return made
@@ -289,7 +167,7 @@ class Filing:
             FilingError: the record itself states one of them, or nothing about the record was guessed.
         """
         if reviewed is None:
-            detail = "nothing was guessed of this record: it was corrected since, or the node cannot read it"
+            detail = "this record has no inferred labels: it was corrected since, or the node cannot read it"
             raise FilingError(Obstacle.INVALID, "request.invalid", detail, field="not_about")
         _require_guessed(topics, reviewed.right)
         await in_thread(self._parts.misfiled.denied.keep, record, reviewed.right.not_about)
@@ -347,7 +225,7 @@ class Filing:
             await self.name_medicine(patient, record)
 
     async def name_medicine(self, patient: bytes, record: str) -> bool:
-        """Correct a record by inserting the Medication that it refers to. The caller must have the patient's turn."""
+        """Correct a record by inserting the Medication that it refers to. The caller must hold the patient's lock."""
         file = await in_thread(PatientFile, self._parts.known, patient)
         content = await in_thread(self.content_with_medicine, file, record)
         if content:
@@ -367,9 +245,9 @@ class Filing:
         return with_medicine(parts.ledger, parts.held, file, content, facts)
 
     async def file_again(self, patient: bytes, version: bytes, content: bytes, how: How) -> FilingResult:
-        """File a content for a patient, with the filing and the address of a stored version.
+        """Ingest a content for a patient, with the classification and the address of a stored version.
 
-        The caller must have the patient's turn. Raises the same errors as ``deliver``.
+        The caller must hold the patient's lock. Raises the same errors as ``ingest``.
         """
         entry, before = RECORDS.get(self._parts.ledger.state, version), await in_thread(self._parts.known.find, version)
         assert entry is not None, "the caller has found the record"
@@ -424,7 +302,7 @@ class Filing:
         about, guesses = await self._filed(delivery, twins)
         delivery, about = await in_thread(self._filling, delivery, about, twins, len(delivery.content))
         remember = partial(self._remember, delivery, twins)
-        made = await self._parts.deposits.take(_pieces_of(delivery.content), about, remember=remember)
+        made = await self._parts.deposits.take(as_chunks(delivery.content), about, remember=remember)
         return await self._added(made, about, guesses)
 
     def _filling(self, delivery: Delivery, about: About, twins: Twins, size_bytes: int) -> tuple[Delivery, About]:
@@ -496,7 +374,7 @@ class Filing:
     async def _take_stream(
         self, content: AsyncIterable[bytes], entry: Entry, wishes: Wishes, outline: Outline | None, *, once: bool
     ) -> FilingResult:
-        """Store a content that is not held in memory. A huge resource is filed by its content without attachments."""
+        """Store a streamed content. A huge resource is classified without its attachments."""
         delivery, about, guesses = entry.delivery, entry.delivery.about, tuple[str, ...]()
         plans, twins, turn = list[Plan](), Twins(), AsyncExitStack()
 
@@ -514,7 +392,7 @@ class Filing:
                 about, guesses = await self._filed(delivery, twins)
                 delivery, about = await in_thread(self._filling, delivery, about, twins, size_bytes)
                 return about
-            # Wait for the turn only now, so that nobody waits for a client that sends slowly.
+            # Wait for the lock only now, so that nobody waits for a client that sends slowly.
             await turn.enter_async_context(self._turns.wait(about.patient))
             plans.append(await self._plan([delivery], wishes, size_bytes))
             (step,) = plans[0].steps
@@ -545,7 +423,7 @@ class Filing:
         return changed(entry.delivery, resource=resource, facts=_with_source(facts, entry.delivery), warnings=warnings)
 
     async def _filed(self, delivery: Delivery, twins: Twins) -> tuple[About, tuple[str, ...]]:
-        """Combine what the sender states of a record with its twins' labels, and with what it says of itself."""
+        """Combine the sender's metadata with the labels of duplicates and the content's own classification."""
         resource, about = delivery.resource, delivery.about
         if twins.topics:
             about = with_topics(about, twins.topics)
@@ -640,7 +518,7 @@ def _error_of_erasure(record: str, detail: str, place: int = 0) -> FilingError:
 
 def _error_of_withdrawal() -> FilingError:
     """Return the refusal of a resource that was entered in error, and has no record."""
-    detail = "the resource says that it was entered in error, so it is no record"
+    detail = "the resource is marked as entered in error, and matches no existing record"
     return FilingError(
         Obstacle.INVALID, "record.withdrawn", detail, hint="to withdraw a record, amend it with this file"
     )
@@ -655,12 +533,12 @@ async def _require_patient(parts: FilingParts, patient: bytes, resource: dict[st
     """Refuse a resource that is about somebody other than this patient.
 
     Raises:
-        FilingError: this member knows another patient by a number in the resource, or another name or birth date.
+        FilingError: this member knows another patient by an MRN in the resource, or another name or birth date.
     """
     numbers = numbers_named(resource)
     is_by_did = numbers == (f"{URI_SYSTEM}|{encode_did(patient)}",)
     if numbers and not is_by_did and await parts.patient_numbers.compare(patient, numbers) == "another":
-        detail = "this member knows another patient by the number in the resource"
+        detail = "the MRN in the resource belongs to another patient at this member"
         hint = "check that the file is about this patient; nothing was added"
         raise FilingError(Obstacle.INVALID, "patient.another", detail, field="patient", hint=hint)
     for each in patients_in(resource):
@@ -671,10 +549,10 @@ async def _require_patient(parts: FilingParts, patient: bytes, resource: dict[st
 async def _require_documents(
     parts: FilingParts, patient: bytes, documents: Sequence[dict[str, Any]]
 ) -> tuple[str, ...]:
-    """Refuse a record that holds a document about somebody other than this patient. Return a warning if nothing tells.
+    """Refuse a record that embeds a document about another patient. Return a warning if that cannot be checked.
 
     Raises:
-        FilingError: says what shows it.
+        FilingError: names the mismatch.
     """
     for each in {_naming(each): each for each in documents}.values():
         await _require_patient(parts, patient, each)
@@ -688,13 +566,13 @@ async def _require_documents(
 
 
 async def require_same_person(parts: FilingParts, patient: bytes, numbers: Sequence[str], traits: Traits) -> None:
-    """Refuse another name or birth date than these numbers had.
+    """Refuse a name or birth date that differs from the one stored for these MRNs.
 
     Raises:
         FilingError: says what differs.
     """
     if differences := await parts.patient_numbers.differences(patient, numbers, traits):
-        detail = f"this hospital knows the number with another {' and '.join(differences)}"
+        detail = f"this hospital knows the MRN with another {' and '.join(differences)}"
         hint = "check who the patient is; if it is the same person, confirm it: caretrace record import --confirm"
         raise FilingError(Obstacle.CONFLICT, "patient.unconfirmed", detail, field="patient", hint=hint)
 
@@ -702,375 +580,12 @@ async def require_same_person(parts: FilingParts, patient: bytes, numbers: Seque
 def note_loosening(by: str, record: str, denied: Sequence[str], replaced: Sequence[str] = ()) -> None:
     """Log who has removed labels from a record, or replaced its category or date. The log never names a label."""
     if what := [*(["labels"] if denied else []), *replaced]:
-        log.warning("%s changes the filing of %s: %s", show_person(by), record, ", ".join(what))
+        log.warning("%s changes the classification of %s: %s", show_person(by), record, ", ".join(what))
 
 
 def show_person(by: str) -> str:
     """Return a person's name for the log. It is quoted, so that it cannot forge a line."""
     return repr(by) if by else "an operator who gave no name"
-
-
-# --- Carrying out a plan ----------------------------------------------------------------------------------------------
-
-
-COMMIT_S = 20.0
-"""How long a correction waits until the ledger has the record that it corrects."""
-ALIASES_MAX = 4
-NAMES_MAX = 128
-
-Ids = dict[str, str]
-"""The records that were added, by their planned ids."""
-
-
-class Storing:
-    """Stores what a plan says. The caller must have the patient's turn."""
-
-    def __init__(self, parts: FilingParts) -> None:
-        """Store records for a node's member."""
-        self._parts = parts
-        self._known = parts.known
-        self._deposits = parts.deposits
-
-    async def carry_out(self, plan: Plan, streamed: DepositedRecord | None = None) -> list[FilingResult]:
-        """Store everything, and return the result of each step. ``streamed``: the only step's content is stored.
-
-        Raises:
-            FilingError: the ledger has not registered a record in time that is to be corrected.
-            DepositError, LabelError, LabelKeyError, VaultError: as for ``Deposits.take``.
-        """
-        ids, made = Ids(), dict[int, DepositedRecord]()
-        if streamed and streamed.transaction:
-            made[0] = streamed
-            ids |= {step.record: IdKind.RECORD.id(streamed.record) for step in plan.steps if step.record[0] == PLANNED}
-        else:
-            made |= await self._add_new(plan, ids)
-            for place, step in enumerate(plan.steps):
-                if step.decision.answer in CORRECTING:
-                    made[place] = await self._take(plan, step, ids)
-        await self._link(plan, ids)
-        stricter = await self._tighten(plan, ids)
-        if any(step.decision.answer in REPEATING for step in plan.steps):
-            await in_thread(self._note_repeats, plan, ids)
-        size_bytes = streamed.size_bytes if streamed else 0
-        filed = [
-            self._filed(plan, step, ids, made.get(place), stricter, size_bytes) for place, step in enumerate(plan.steps)
-        ]
-        for step, each in zip(plan.steps, filed, strict=True):
-            await self._withdraw_moved(plan, step, each.deposited)
-        return filed
-
-    def foresee(self, plan: Plan) -> list[FilingResult]:
-        """Return the result of each step without storing anything."""
-        return [self._filed(plan, step, {}, None, {}, 0) for step in plan.steps]
-
-    async def prepare(self, plan: Plan, step: Step, ids: Mapping[str, str] | None = None) -> About:
-        """Return how the new version of a step is filed. A correction waits until the ledger has its record."""
-        if step.decision.answer in CORRECTING:
-            newest = await self.newest(plan.file, (ids or {}).get(step.record, step.record))
-            step.about = replace(step.about, amends=newest)
-        return step.about
-
-    async def remember(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
-        """Store the facts and the links of a step's new version, before the ledger can register it."""
-        await in_thread(self._keep, plan, step, version, ids)
-        await self._link_new(plan, step, ids, version)
-
-    async def _link_new(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
-        await self._link(
-            plan, ids | ({step.record: IdKind.RECORD.id(version)} if step.decision.answer in ADDING else {})
-        )
-
-    async def _link(self, plan: Plan, ids: Ids) -> None:
-        """Store which records are shut out together, as far as they have ids yet."""
-        parts = dict[bytes, list[bytes]]()
-        for link in [*plan.together]:
-            whole, part = (ids.get(each, each) for each in link)
-            if not whole.startswith(PLANNED) and not part.startswith(PLANNED):
-                parts.setdefault(IdKind.RECORD.parse(whole), []).append(IdKind.RECORD.parse(part))
-                plan.together.remove(link)
-        await self._parts.wholes.link(plan.file.patient, parts)
-
-    def _keep(self, plan: Plan, step: Step, version: bytes, ids: Mapping[str, str]) -> None:
-        """Store the facts of a step's new version. This blocks on the disk."""
-        first = IdKind.RECORD.id(version) if step.decision.answer in ADDING else ids.get(step.record, step.record)
-        lifted = frozenset(map(plan.file.digest, plan.topics[step.record].lifted))
-        lifted |= self._known.lifted_in(step.delivery.resource)
-        with self._known.data_keys.store.together():
-            self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
-        resource = step.delivery.resource
-        # Of other contents, ``resource`` may be only an outline, or a translation.
-        if resource and resource["resourceType"] in ALL_KINDS and step.delivery.content.startswith(b"{"):
-            self._parts.held.just_filed.put(version, search_facts_of(resource, ()))
-
-    def number_of(self, first: str, version: bytes) -> int:
-        """Return the position of a version, from 1. A pending version is the next one."""
-        state, raw = self._parts.ledger.state, IdKind.RECORD.parse(first)
-        versions = [*dict.fromkeys((*load_versions(state, raw), version))]
-        return versions.index(version) + 1
-
-    async def register_again(
-        self,
-        file: PatientFile,
-        record: str,
-        about: About,
-        *,
-        content_of: bytes | None = None,
-        known: VersionFacts | None = None,
-    ) -> tuple[DepositedRecord, bytes] | None:
-        """Correct a record with a stored content: by default its own. Return the new version and the one before it.
-
-        ``content_of`` is the version whose content and facts are used. ``known`` replaces those facts. If ``about``
-        withdraws the record, the content is marked as entered in error. Return None if the content is not this
-        member's, or the record is erased.
-        """
-        newest = await self.newest(file, record)
-        version = content_of or newest
-        entry, known = (
-            RECORDS.get(self._parts.ledger.state, version),
-            known or await in_thread(self._known.find, version),
-        )
-        if entry is None or known is None or known.facts is None or self._known.is_erased(newest):
-            return None
-        facts, content = known.facts, self._content(version)
-        if about.withdraws and not facts.withdrawn:
-            _, size_bytes = await in_thread(self._parts.held.place, version, entry)
-            whole = b"" if size_bytes > RESOURCE_BYTES_MAX else b"".join([piece async for piece in content])
-            content = aiter(_pieces_of(await in_thread(withdrawal_of, whole)))
-            facts = changed(facts, content=f"withdrawn {facts.content}", withdrawn=True, corrects=True)
-        again = changed(known, first=record, facts=facts)
-        about = replace(about, amends=newest, withdraws=facts.withdrawn)
-        made = await self._deposits.take(content, about, remember=lambda new: in_thread(self._known.keep, new, again))
-        return made, newest
-
-    async def register_apart(self, version: bytes, known: VersionFacts, about: About, is_shut: bool) -> None:
-        """Register the content of a version as a new record, and wait for its commit.
-
-        If the old record ``is_shut``, the new one is shut out together with it.
-
-        Raises:
-            FilingError: the ledger has refused it, or has not decided in time.
-        """
-        assert known.facts is not None, "the caller has compared its facts"
-        names = known.facts.names - {self._known.data_keys.digest(own_name(IdKind.RECORD.id(version)))}
-        apart = changed(known, facts=changed(known.facts, names=names))
-
-        async def remember(new: bytes) -> None:
-            await in_thread(self._known.keep_new, new, changed(apart, first=IdKind.RECORD.id(new)))
-            if is_shut:
-                await self._parts.wholes.link(known.patient, {IdKind.RECORD.parse(known.first): [new]})
-
-        made = await self._deposits.take(self._content(version), about, remember=remember)
-        await self._require_registered(made)
-
-    async def _content(self, version: bytes) -> AsyncIterator[bytes]:
-        entry = RECORDS.get(self._parts.ledger.state, version)
-        assert entry is not None, "the caller has found the record"
-        pieces = await in_thread(self._parts.held.content, version, entry)
-        while (piece := await in_thread(lambda: next(pieces, None))) is not None:
-            yield piece
-
-    async def _add_new(self, plan: Plan, ids: Ids) -> dict[int, DepositedRecord]:
-        """Register the new records, and add their ids to ``ids``. Return them by the positions of their steps."""
-        left = [(place, step) for place, step in enumerate(plan.steps) if step.decision.answer in ADDING]
-        made = dict[int, DepositedRecord]()
-        is_joint = version_in_force(self._parts.ledger.state) >= DECLARED[RegisterRecords].since
-        if not is_joint or (len(plan.steps) == 1 and not plan.steps[0].about.repeats):
-            for place, step in left:
-                made[place] = await self._take(plan, step, ids)
-                ids[step.record] = IdKind.RECORD.id(made[place].record)
-            return made
-        abouts = [self._deposits.completed(step.about) for _, step in left]
-        groups = await self._deposits.plan(plan.file.patient, abouts) if left else []
-        planned = [each.record for group in groups for each in group.planned]
-        ids |= {step.record: IdKind.RECORD.id(record) for (_, step), record in zip(left, planned, strict=True)}
-        await self._link(plan, ids)
-        for group in groups:
-            count = len(group.planned)
-            part, left, stated, abouts = left[:count], left[count:], abouts[:count], abouts[count:]
-            steps = [step for _, step in part]
-            contents = [with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
-            keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
-            deposited = await self._deposits.take_together(group, stated, contents, keep)
-            made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
-        return made
-
-    def _keep_all(self, plan: Plan, steps: Sequence[Step], ids: Ids, *versions: bytes) -> None:
-        """Store the facts of the steps' new versions, and the numbers by which they came."""
-        for step, version in zip(steps, versions, strict=True):
-            self._keep(plan, step, version, ids)
-        self._parts.patient_numbers.keep_delivery(versions, plan.named_by)
-
-    async def _take(self, plan: Plan, step: Step, ids: Ids) -> DepositedRecord:
-        """Register one new version in a transaction of its own."""
-        about, content = await self.prepare(plan, step, ids), with_records(step.delivery.content, plan.links(step, ids))
-        made = await self._deposits.take(
-            _pieces_of(content),
-            about,
-            remember=partial(self._link_new, plan, step, ids),
-            keep=partial(self._keep_all, plan, [step], ids),
-            gather=self._parts.turns.gather if len(plan.steps) == 1 else None,
-        )
-        await self._end_denials(about)
-        return made
-
-    async def _end_denials(self, about: About) -> None:
-        """Forget that a label was denied, once the source itself states it."""
-        if about.amends:
-            denied = self._parts.misfiled.denied
-            stated = {*about.categories, *about.sensitivities}
-            await in_thread(denied.keep, about.amends, {*await in_thread(denied.find, about.amends)} - stated)
-
-    async def _tighten(self, plan: Plan, ids: Ids) -> dict[str, tuple[DepositedRecord, bytes]]:
-        """Register stored contents again that lack a label or a category. Return the new versions by their records."""
-        stricter = dict[str, tuple[DepositedRecord, bytes]]()
-        written = {step.record for step in plan.steps if step.decision.answer in ADDING | CORRECTING}
-        others = plan.topics.keys() - written
-        for record, (about, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
-            if done := await self.register_again(plan.file, record, about, known=known):
-                await self._end_denials(replace(about, amends=done[1]))
-                stricter[record] = done
-        # The sender only waits for the transactions of its own entries.
-        for record in stricter.keys() - {ids.get(step.record, step.record) for step in plan.steps}:
-            if await self.newest(plan.file, record) != stricter[record][0].record:
-                log.error("the ledger has refused the labels that %s lacks; see: caretrace record review", record)
-        return stricter
-
-    def _missing(self, plan: Plan, records: Collection[str]) -> dict[str, tuple[About, VersionFacts]]:
-        """Return the new filing and the facts of each of these stored records that is not strict enough."""
-        copies = {step.record: step.about.categories for step in plan.steps if step.decision.answer == "same"}
-        found = {}
-        for record in records:
-            ids, versions, topics = plan.file.ids(record), plan.file.versions(record), plan.topics[record]
-            if ids[-1] not in versions:
-                continue  # Another member has made the newest version.
-            entry, before = RECORDS.get(self._parts.ledger.state, ids[-1]), plan.file.topics(record)
-            # A PDF that came alone gets the category of its letter. Other categories may have been chosen by hand.
-            categories = copies.get(record, ()) if entry and entry.category == UNRECOGNISED else ()
-            lifted = plan.file.lifted(record) - {*map(plan.file.digest, before.lifted - topics.lifted)}
-            known = changed(versions[ids[-1]], lifted=lifted | {*map(plan.file.digest, topics.lifted)})
-            if topics.all - before.all or {*categories} - {UNRECOGNISED}:
-                found[record] = with_topics(About(patient=plan.file.patient, categories=categories), topics.all), known
-            elif known != versions[ids[-1]]:
-                self._known.keep(ids[-1], known)
-        return found
-
-    def _note_repeats(self, plan: Plan, ids: Ids) -> None:
-        """Store the new names under which known versions came."""
-        for step in plan.steps:
-            if step.decision.answer not in REPEATING or step.delivery.unless_named:
-                continue
-            versions = [*plan.file.versions(ids.get(step.record, step.record)).items()]
-            if versions and step.decision.version < len(versions):
-                version, known = versions[step.decision.version]
-                facts = facts_with_names(known, keyed(step.delivery.facts, plan.file.digest))
-                # Its source confirms the correction. But the review must still find resources that were merged.
-                document = plan.file.document(ids.get(step.record, step.record)) if len(versions) > 1 else None
-                if facts and step.decision.answer == "same" and document and not merges_in(document):
-                    facts = changed(facts, arrival="delivery")
-                if facts != known.facts:
-                    self._known.keep(version, changed(known, facts=facts))
-
-    async def _withdraw_moved(self, plan: Plan, step: Step, added: DepositedRecord | None) -> None:
-        """Withdraw a record in the file that it was moved from, also if an earlier request was interrupted."""
-        record = step.delivery.how.record
-        if not record or not added or step.decision.answer not in ("moved", "corrected", "same", "older"):
-            return
-        entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(record))
-        if entry and entry.patient != plan.file.patient:
-            file = await in_thread(PatientFile, self._known, entry.patient)
-            first = self._known.first_of(IdKind.RECORD.parse(record))
-            # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
-            await self._require_registered(added)
-            if done := await self.withdraw_misfiled(file, first, plan.file.patient):
-                await self._require_registered(done)
-
-    async def withdraw_misfiled(
-        self, file: PatientFile, record: str, right_patient: bytes | None
-    ) -> DepositedRecord | None:
-        """Close all versions of another patient's record, and withdraw it. Return the withdrawal, if it is new."""
-        document = await in_thread(file.document, record)
-        if document is None:
-            return None
-        versions, is_current = file.ids(record), not document.newest.withdrawn
-        await self._parts.closures.misfile(versions, len(versions) + is_current, right_patient)
-        about = About(patient=file.patient, categories=(), withdraws=True)
-        done = await self.register_again(file, record, about) if is_current else None
-        return done[0] if done else None
-
-    async def _require_registered(self, made: DepositedRecord) -> None:
-        """Wait until the ledger has a version.
-
-        Raises:
-            FilingError: the ledger has refused it, or has not decided in time.
-        """
-        ledger, commits = self._parts.ledger, self._parts.commits
-        refused = await why_refused(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
-        if RECORDS.get(ledger.state, made.record) is None:
-            code, detail = refused or ("tx.not_committed", "the record is not registered yet")
-            if code == "tx.not_committed":
-                raise FilingError(Obstacle.TIMED_OUT, code, detail)
-            raise FilingError(Obstacle.CONFLICT, code, detail, hint=refusal_of(code).hint)
-
-    async def newest(self, file: PatientFile, record: str) -> bytes:
-        """Return the newest version of a record, once the ledger has decided about all pending ones."""
-        state, first = self._parts.ledger.state, IdKind.RECORD.parse(record)
-        for version in file.ids(record):
-            transaction = self._deposits.transaction_of(version)
-            if transaction and not await self._parts.commits.wait_for(transaction, COMMIT_S):
-                break
-        else:
-            if RECORDS.get(state := self._parts.ledger.state, first):
-                return load_versions(state, first)[-1]
-        detail = "the record that this one corrects is not registered yet"
-        raise FilingError(Obstacle.TIMED_OUT, "tx.not_committed", detail)
-
-    def _filed(
-        self,
-        plan: Plan,
-        step: Step,
-        ids: Ids,
-        made: DepositedRecord | None,
-        stricter: Mapping[str, tuple[DepositedRecord, bytes]],
-        size_bytes: int,
-    ) -> FilingResult:
-        decision, first, amends = step.decision, ids.get(step.record, step.record), step.about.amends
-        size_bytes = size_bytes or len(step.delivery.content)
-        if made is None and first in stricter and decision.answer in REPEATING:
-            made, amends = stricter[first]
-        elif made is None and decision.answer != "ask" and first and not first.startswith(PLANNED):
-            versions = plan.file.ids(first) if decision.version < 0 else [*plan.file.versions(first)]
-            version = versions[decision.version] if versions else IdKind.RECORD.parse(first)
-            made = DepositedRecord(version, self._deposits.transaction_of(version), size_bytes)
-        number = self.number_of(first, made.record) if made else 0
-        filed = FilingResult(
-            deposited=made,
-            answer=decision.answer,
-            first=first if made else "",
-            version=number,
-            amends=amends,
-            guesses=(*step.guesses, *step.delivery.warnings),
-            why=decision.why,
-        )
-        moved_from = decision.record if decision.answer == "moved" else ""
-        return changed(
-            filed, candidates=decision.options, inherited=tuple(sorted(step.inherited)), moved_from=moved_from
-        )
-
-
-def facts_with_names(known: VersionFacts, copy: Facts) -> Facts | None:
-    """Add the names of a copy to the facts of a version. Ids that are only positions in a file are left out."""
-    facts = known.facts
-    if facts is None or len(facts.names) > NAMES_MAX or copy.has_position:
-        return facts
-    is_known = not copy.address.name or copy.address in (facts.address, *facts.aliases)
-    aliases = facts.aliases if is_known else (*facts.aliases, copy.address)[-ALIASES_MAX:]
-    return changed(facts, aliases=aliases, numbers=facts.numbers | copy.numbers, names=facts.names | copy.names)
-
-
-# --- Reading a content in advance -------------------------------------------------------------------------------------
-
-
-PIECE_BYTES = 1 << 20
 
 
 class _Replay:
@@ -1084,12 +599,12 @@ class _Replay:
         """Whether the body was read to its end."""
 
     def is_cut(self) -> bool:
-        """Return whether the body may describe its own filing, and is longer than what was read."""
+        """Return whether the body may describe its own classification, and is longer than what was read."""
         beginning = bytes(self._read[:BEGINNING_BYTES])
         return not self.is_whole and (len(beginning) < BEGINNING_BYTES or can_be_read(beginning))
 
     async def read(self, bytes_max: int) -> bytes:
-        """Read up to a size, as long as the body may describe its own filing; return what was read so far."""
+        """Read up to a size, as long as the body may describe its own classification; return what was read so far."""
         while not self.is_whole and len(self._read) <= bytes_max and self.is_cut():
             part = await anext(self._rest, None)
             self.is_whole = part is None
@@ -1101,15 +616,9 @@ class _Replay:
         return self
 
     async def __anext__(self) -> bytes:
-        """Return the next piece."""
+        """Return the next chunk."""
         if self._read:
             piece = bytes(self._read[:PIECE_BYTES])
             del self._read[:PIECE_BYTES]
             return piece
         return await anext(self._rest)
-
-
-async def _pieces_of(content: bytes) -> AsyncIterable[bytes]:
-    """Yield a content like a body that arrives in pieces."""
-    for start in range(0, len(content), PIECE_BYTES):
-        yield content[start : start + PIECE_BYTES]

@@ -1,7 +1,7 @@
-"""Decides which of a patient's records are closed to their guardians (docs/security/privacy.md, Guardians).
+"""Decides which of a patient's records are hidden from their guardians (docs/security/privacy.md, Guardians).
 
-The labels ``NOPAT`` and ``ADOL`` close a record at any age. From an age that the hospital sets, a child's sensitive
-topics are closed too. The holder of a record decides, and tells other members what to leave out of a guardian's lists.
+The labels ``NOPAT`` and ``ADOL`` hide a record at any age. From an age that the hospital sets, a child's sensitive
+topics are hidden too. The holder of a record decides, and tells other members what to leave out of a guardian's lists.
 """
 
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ from node.ledger.views.rendering import chain
 
 ADULT_AGE = 18
 FRESH_S = 10.0
-"""For this long, an answer about a file without new records is used again. A list asks once for each record."""
+"""How long a response about a chart without new records is cached. A list asks once for each record."""
 _CACHED_RECORDS_MAX = 50_000
 _NO_TOPICS = NOT_STRICT | {"TBOO"}
 
@@ -54,7 +54,7 @@ class _Answer(Value, frozen=True):
 
 
 class ClosedRecords(NamedTuple):
-    """The records that are closed to a guardian. ``by_age``: sensitive topics are closed, also if there are none."""
+    """The records hidden from a guardian. ``by_age``: sensitive topics are hidden, even if there are none."""
 
     by_age: bool
     records: frozenset[bytes]
@@ -84,7 +84,7 @@ def _day_of(time_ms: int) -> date:
 
 
 class GuardianLimits:
-    """What one member keeps from guardians, and what the other members say that they keep from them."""
+    """Decides which records this member hides from guardians, and asks the other members about theirs."""
 
     def __init__(
         self, context: MemberContext, held: HeldRecords, data_keys: DataKeys, names: PatientNames, topics_age: int
@@ -99,10 +99,10 @@ class GuardianLimits:
         self._states_label = lru_cache(_CACHED_RECORDS_MAX)(self._read_for_label)
 
     async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
-        """Refuse a guardian's permit for a record that is closed to them, whatever its ground is.
+        """Refuse a guardian's permit for a record that is hidden from them, whatever its ground is.
 
         Raises:
-            WithheldError: it is closed, or its content cannot be checked now.
+            WithheldError: it is hidden, or its content cannot be checked now.
         """
         if not is_guardian(self._context.state, record.patient, permit.requester):
             return
@@ -117,7 +117,7 @@ class GuardianLimits:
             raise WithheldError(error.code, "the custodian's vault does not answer; try again") from None
 
     async def closed_to(self, guardian: bytes, patient: bytes) -> ClosedRecords:
-        """Return what all members keep from a person. It is nothing unless that is the patient's guardian."""
+        """Return the records that any member hides from a person; none unless that is the patient's guardian."""
         state, now_s = self._context.state, trio.current_time()
         person = PEOPLE.get(state, patient)
         if not isinstance(person, Patient) or not is_guardian(state, patient, guardian):
@@ -143,7 +143,7 @@ class GuardianLimits:
             return answer is not None
 
         silent = await unfinished_of(sorted({holder for *_, holder in records} - {context.member, ""}), ask)
-        # Without the word of its holder, a record that may be sensitive is closed.
+        # If its holder does not respond, a record that may be sensitive is hidden.
         unknown = {record for record, entry, holder in records if holder in silent and self._may_be(record, entry)}
         closed = frozenset(unknown.union(*(each.records for each in answers)))
         return ClosedRecords(any(each.by_age for each in answers), closed)
@@ -178,10 +178,10 @@ class GuardianLimits:
         return ClosedRecords(by_age, frozenset(closed))
 
     def _has_age(self, patient: bytes, guardian: bytes) -> bool:
-        """Tell whether sensitive topics are closed to a guardian. One who was appointed for an adult reads them."""
+        """Tell whether sensitive topics are hidden from a guardian. One who was appointed for an adult reads them."""
         state, known = self._context.state, self._names.by_did(patient)
         if known is None or not (born := known.person.birth_date):
-            # Children get their files without a key.
+            # Children get their charts without a key.
             return began_without_key(state, patient)
         appointment = DELEGATIONS.get(state, patient, guardian)
         assert appointment is not None, "a guardian has a delegation"
@@ -210,7 +210,7 @@ class GuardianLimits:
         return entry.tags if entry else ()
 
     def _is_labelled_inside(self, record: bytes) -> bool:
-        """Tell whether a record's content has a closing label. Releases before 0.7.0 made no tags for these labels."""
+        """Tell whether a record's content has a hiding label. Releases before 0.7.0 made no tags for these labels."""
         try:
             return self._states_label(record)
         except VaultUnreachableError:

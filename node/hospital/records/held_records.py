@@ -1,7 +1,7 @@
-"""Opens the records that this member holds, tells what it knows of them beyond the ledger, and names damage.
+"""Decrypts the records that this member holds, and provides their off-ledger metadata.
 
-Beyond the ledger, it knows all categories and days of a record, and its wholes and parts. ``inspection`` and
-``sampling`` look for damaged records.
+That metadata is all categories and dates of a record, and its links to wholes and parts (a report and its results).
+``inspection`` and ``scrubbing`` check for damaged records.
 """
 
 import logging
@@ -85,7 +85,7 @@ log = logging.getLogger("caretrace.custody")
 
 
 ALL_READ = b"all records have their facts"
-"""Names the note that ``KnownRecords`` has read all records. Remove it when a lost one returns: it may lack facts."""
+"""Marks that the facts of all records were read. Remove it when a lost record returns: it may lack facts."""
 JUST_FILED_MAX = 16_384
 _DIGITS = "abcdefghijklmnopqrstuvwxyz234567"
 
@@ -109,11 +109,11 @@ class HeldRecords:
     """The records that one member holds according to the ledger. All methods block on the disk.
 
     Attributes:
-        just_filed: the facts of new records, until ``search_index`` takes them. That saves opening these records.
+        just_filed: the facts of new records, until ``search_index`` takes them. That saves decrypting these records.
     """
 
     def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeys) -> None:
-        """Look at one member's custody."""
+        """Read the records that one member holds."""
         self._custodian = custodian
         self._ledger = ledger
         self._vault = vault
@@ -146,7 +146,7 @@ class HeldRecords:
         return found[2]
 
     def content(self, record: bytes, entry: RecordEntry, location: Location | None = None) -> Iterator[bytes]:
-        """Yield the content of a record in authenticated pieces. It is complete only if no error occurs.
+        """Yield the content of a record in authenticated chunks. It is complete only if no error occurs.
 
         Raises:
             BlobError, SealError, VaultError: it is damaged or missing, or the vault cannot be reached.
@@ -169,7 +169,7 @@ class HeldRecords:
         return self.data_keys.locate(record, entry.pointer, entry.commitment)
 
     def note_return(self) -> None:
-        """Note that a lost record returns, so that the node reads its facts at the next start."""
+        """Mark that a lost record was recovered, so that the node reads its facts at the next start."""
         self.data_keys.forget_known(ALL_READ)
 
     def kept(self, record: bytes) -> "KeptRecord | None":
@@ -221,13 +221,13 @@ class KeptRecord(NamedTuple):
 
 
 class Knowledge:
-    """What a member knows about records when it decides about access. All methods block on the disk.
+    """Reads the off-ledger facts about records that access decisions need. All methods block on the disk.
 
     It reads each patient's links and label key once, so use it for one request only.
     """
 
     def __init__(self, state: StateReader, data_keys: DataKeys, member: str = "") -> None:
-        """With the name of the ``member``, ``known`` does not try to open the pointers of other custodians."""
+        """With the name of the ``member``, ``known`` does not try to decrypt the pointers of other custodians."""
         self._member = member
         self._state = state
         self._data_keys = data_keys
@@ -245,7 +245,7 @@ class Knowledge:
         return self._lost[patient]
 
     def outline(self, version: bytes) -> Outline | None:
-        """Return what the ledger tells about a version that this member has filed; None for any other."""
+        """Return what the ledger tells about a version that this member has ingested; None for any other."""
         if entry := RECORDS.get(self._state, version):
             with suppress(SealError):
                 location = self._data_keys.open_pointer(entry.pointer, entry.commitment)
@@ -339,8 +339,8 @@ def find_label_key(data_keys: DataKeys, patient: bytes) -> bytes | None:
 
 
 # --- Categories and days ----------------------------------------------------------------------------------------------
-# A custodian knows all categories of a record, and its earliest and latest day. These details are one number in the
-# record's sealed location. Programs of protocol version 0 ignore the number, so they can still open and serve such a
+# A custodian knows all categories of a record, and its earliest and latest day. These details are one integer in the
+# record's encrypted location. Releases of protocol version 0 ignore it, so they can still decrypt and serve such a
 # record (docs/spec/records.md).
 
 
@@ -409,7 +409,7 @@ def _unpack_day(count: int) -> int:
 # --- Wholes and parts -------------------------------------------------------------------------------------------------
 # A letter and its text, or a report and its results, are separate records. A rule that denies one of them also denies
 # its wholes and its parts, but not the other parts of its wholes. The ledger does not have these links. The custodian
-# stores them, and other members fetch them to decide about copies and to leave shut records out of lists.
+# stores them, and other members fetch them to decide about copies and to leave excluded records out of lists.
 
 
 # A clinician may be waiting for a list.
@@ -445,7 +445,7 @@ _SOME_LOST: Link = (bytes(32), bytes(32))
 
 
 class Links:
-    """The links between one patient's records."""
+    """The whole/part links between one patient's records."""
 
     def __init__(self, links: Iterable[Link] = ()) -> None:
         """Index the links in both directions."""
@@ -493,7 +493,7 @@ def _read_links(data_keys: DataKeys, patient: bytes) -> Links:
     try:
         return _decode_links(data_keys.find_known(_links_name(patient)))
     except (DataKeyDamagedError, DecodeError) as error:
-        log.error("an exclusion of a record now covers all that may be its wholes and parts: %s", error)
+        log.error("record links are damaged, so an exclusion now covers all possibly linked records: %s", error)
         return Links([_SOME_LOST])
 
 
@@ -507,7 +507,7 @@ def _links_name(patient: bytes) -> bytes:
 
 
 class _LastFetch(NamedTuple):
-    """What was true when the custodians were last asked about a patient, and until when their answer counts."""
+    """What was true when the custodians were last asked about a patient, and until when their response is valid."""
 
     patient: Patient
     as_holder: bool
@@ -515,7 +515,7 @@ class _LastFetch(NamedTuple):
 
 
 class RecordLinks(PatientFollower):
-    """Stores links, gives them to other members, and fetches theirs.
+    """Stores whole/part links, gives them to other members, and fetches theirs.
 
     It keeps the links of copies current: a copy is read when its custodian is offline, and then it is too late to ask.
     """
@@ -603,7 +603,7 @@ class RecordLinks(PatientFollower):
         try:
             await self.add(patient, links)
         except VaultError as error:
-            log.error("the parts of a patient's records were not stored: %s", error)
+            log.error("the links between a patient's records were not stored: %s", error)
             return False
         return not silent
 
@@ -710,7 +710,7 @@ def _denied_in(provision: Provision) -> Iterator[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """A record that this member cannot serve any more, with the reason as a code and in words."""
+    """A record that this member cannot serve any more, with the reason as a code and as text."""
 
     record: bytes
     code: str

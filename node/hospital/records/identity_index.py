@@ -1,4 +1,4 @@
-"""Finds a patient's records by the keys of their facts, without opening the facts of the others.
+"""Finds a patient's records by the keys of their facts, without decrypting the facts of the others.
 
 The store has pages with short hashes of these keys (docs/spec/store.md, The index of facts). A hash only says which
 facts to open, and the facts decide. The pages are built again whenever they are missing, damaged or from a backup.
@@ -27,7 +27,7 @@ from node.hospital.vault.store import synced_later
 log = logging.getLogger("caretrace.custody")
 
 FACTS = b"facts of "
-"""Begins the name under which the data keys have the facts of a version (``filing_plan``)."""
+"""Begins the name under which the data keys have the facts of a version (``fact_store``)."""
 PAGE_VERSIONS = 512
 UNSAVED_MAX = 32
 """With so many new or changed versions, the pages are written. Until then, their facts are opened one by one."""
@@ -45,7 +45,7 @@ class VersionFacts(msgspec.Struct, frozen=True, omit_defaults=True):
         first: the id of the record's first version.
         facts: None if the patient has asked the hospital to forget them.
         lifted: digests of the labels that do not go down to its parts.
-        is_joined: this version withdraws a double, which is no longer found.
+        is_joined: this version withdraws a duplicate, which is no longer found.
     """
 
     patient: bytes
@@ -121,7 +121,7 @@ class _Head(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Page:
-    """Ids of versions, and sorted numbers that each have the hash of a key and the place of a version."""
+    """Ids of versions, and sorted integers that each have the hash of a key and the place of a version."""
 
     def __init__(self, ids: bytes, numbers: "array[int]") -> None:
         self.ids = ids
@@ -155,7 +155,7 @@ class StoredIndex(FactIndex):
     """
 
     def __init__(self, data_keys: DataKeys, patient: bytes, find: Callable[[bytes], VersionFacts | None]) -> None:
-        """``find`` opens the facts of a version."""
+        """``find`` loads the facts of a version."""
         super().__init__()
         self.newest: bytes | None = None
         self.unopened: dict[int, list[bytes]] = {}
@@ -178,7 +178,7 @@ class StoredIndex(FactIndex):
         try:
             self._read(current)
         except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError, ValueError) as error:
-            log.warning("the index of a patient's records is built again: %s", error)
+            log.warning("the index of a patient's records is being rebuilt: %s", error)
         if head := self._head:
             self.newest, self.has_old_records = head.newest, head.has_old_records
             self.unopened = {size_bytes: [*records] for size_bytes, records in head.unopened.items()}
@@ -216,7 +216,7 @@ class StoredIndex(FactIndex):
         return self.versions(record)
 
     def all_records(self) -> list[str]:
-        """Return all records, the oldest first. This opens all facts."""
+        """Return all records, the oldest first. This loads all facts."""
         for number, page in enumerate(self._pages):
             for place in range(len(page.ids) // _ID_BYTES):
                 self._load(page.version(place), number * PAGE_VERSIONS + place)
@@ -232,12 +232,12 @@ class StoredIndex(FactIndex):
         return version in self._known
 
     def load_changed(self) -> None:
-        """Open the facts that the pages do not cover, because they have changed."""
+        """Load the facts that the pages do not cover, because they have changed."""
         for version in [*self._unsaved]:
             self._load(version, self._place_of(version))
 
     def note_new(self, version: bytes) -> None:
-        """Note that a listed version is registered, and belongs into the pages."""
+        """Mark that a listed version is registered, and belongs into the pages."""
         self._unsaved[version] = None
 
     def note_change(self, version: bytes) -> None:
@@ -280,7 +280,7 @@ class StoredIndex(FactIndex):
                     self._rows.put(self._page_name(number), msgspec.msgpack.encode(content))
                 self._rows.put(self._name, msgspec.msgpack.encode(head))
         except VaultError as error:
-            log.warning("the index of a patient's records was not stored, so filing is slower: %s", error)
+            log.warning("the index of a patient's records was not stored, so ingestion is slower: %s", error)
             return
         self._head, self._pages, self._unsaved = head, pages, {}
 

@@ -1,4 +1,4 @@
-"""``vault verify``: opens every record as its reader would, and puts damaged ones back from a backup."""
+"""``vault verify``: decrypts every record as its reader would, and restores damaged ones from a backup."""
 
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
@@ -30,7 +30,7 @@ from storage.ledger import Ledger
 def find_damage(
     held: HeldRecords, record: bytes, entry: RecordEntry, tell: Callable[[], None] = lambda: None
 ) -> Damage | None:
-    """Read a whole record, and return what is wrong with it. ``tell`` is called for each piece.
+    """Read a whole record, and return what is wrong with it. ``tell`` is called for each chunk.
 
     Raises:
         VaultFullError, VaultUnreachableError: that cannot be checked now.
@@ -47,14 +47,14 @@ def find_damage(
 
 
 class Inspection:
-    """Opens records as their readers would, and compares them with the ledger.
+    """Decrypts records as their readers would, and compares them with the ledger.
 
     Attributes:
         on_findings: gets the result of each run, in the thread of the run.
     """
 
     def __init__(self, held: HeldRecords, ledger: Ledger, vault: Vault, home: Path) -> None:
-        """Look at one member's custody."""
+        """Verify the records that one member holds."""
         self._held = held
         self._ledger = ledger
         self._vault = vault
@@ -62,7 +62,7 @@ class Inspection:
         self.on_findings: Callable[[Findings], None] = lambda _findings: None
 
     def run(self, progress: Callable[[int, int], None], backup: Path | None = None, discards: bool = False) -> Findings:
-        """Open every record, in a thread of its own. ``progress`` gets the number of opened and of all records.
+        """Check every record, in a thread of its own. ``progress`` gets the number of checked and of all records.
 
         With ``backup``, the vault of a backup or an earlier vault folder, restore damaged and missing ones from there.
         If it ``discards``, destroy the remains of those that were sent again or given up.
@@ -91,7 +91,7 @@ class Inspection:
         return findings
 
     def _discard(self, damaged: list[bytes]) -> tuple[bytes, ...]:
-        """Destroy the keys and ciphertexts that nobody waits for, and that each backup would name as a loss."""
+        """Destroy leftover keys and ciphertexts that nobody needs, which each backup would report as lost."""
         data_keys, given_up, unreadable = self._held.data_keys, read_records(self._lost_file), {*damaged}
 
         def is_replaced(record: bytes) -> bool:

@@ -35,11 +35,11 @@ class Outline(NamedTuple):
 
 
 Outliner = Callable[[bytes], Outline | None]
-"""Returns the outline of a version; None unless this member has filed it."""
+"""Returns the outline of a version; None unless this member has ingested it."""
 
 
 def is_lost(data_keys: DataKeys, version: bytes) -> bool:
-    """Tell whether a version that this member has filed is gone with its facts. An erasure leaves the facts."""
+    """Tell whether a version that this member has ingested is gone with its facts. An erasure leaves the facts."""
     return not data_keys.has(version) and not _facts_of(data_keys, version)
 
 
@@ -67,7 +67,7 @@ class LostExclusions:
     def __init__(
         self, state: StateReader, data_keys: DataKeys, denied: Iterable[bytes], outline_of: Outliner, *, has_links: bool
     ) -> None:
-        """Look at the ``denied`` records. Without ``has_links``, the links of all of them are lost."""
+        """Check the ``denied`` records. Without ``has_links``, the links of all of them are lost."""
         self._state = state
         self._data_keys = data_keys
         self._outline_of = outline_of
@@ -78,12 +78,12 @@ class LostExclusions:
                 self._doubts.append(_Doubt(version, outline, is_back))
 
     def __bool__(self) -> bool:
-        """Tell whether any record may be closed in doubt."""
+        """Tell whether any record may be blocked as a precaution."""
         return bool(self._doubts)
 
     @property
     def closes_others(self) -> bool:
-        """Whether records are closed in doubt until a lost one returns."""
+        """Whether records are blocked as a precaution until a lost one returns."""
         return not all(each.has_links for each in self._doubts)
 
     def together(self, record: bytes, linked: Iterable[bytes]) -> set[bytes]:

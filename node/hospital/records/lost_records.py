@@ -1,4 +1,4 @@
-"""Finds the lost record that a delivered content fills.
+"""Finds the lost record that a delivered content replaces.
 
 If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The node
 compares what the ledger still has: patient, categories, days, the exact length, and a check of the resource's id. The
@@ -31,7 +31,7 @@ _DAY_MS = 86_400_000
 
 
 class LostRecords:
-    """The records that this member has filed, and has lost."""
+    """The records that this member has ingested, and has lost."""
 
     def __init__(self, ledger: Ledger, data_keys: DataKeys, held: HeldRecords) -> None:
         """Read nothing yet."""

@@ -1,7 +1,7 @@
 """Inserts a stored Medication into a prescription that only refers to it, so that the prescription names its medicine.
 
-``node.formats.analysis.bundles`` does this within one file. Here the two came apart: in two files, or by release 0.5.0.
-All functions block on the disk.
+``node.formats.analysis.bundles`` does this within one file. Here the two arrived separately: in two files, or by
+release 0.5.0. All functions block on the disk.
 """
 
 from caretrace.keys.encryption import BlobError, SealError

@@ -1,4 +1,4 @@
-"""Corrects records that were mixed up: stored twice, merged, wrongly replaced, or filed for another patient."""
+"""Corrects records that were mixed up: stored twice, merged, wrongly replaced, or in the wrong chart."""
 
 import logging
 import re
@@ -75,7 +75,7 @@ class Mixup(msgspec.Struct, frozen=True, kw_only=True):
         kind: a ``double`` of the ``other`` record; ``replaced`` by a version that belongs to the ``other``; a record
             that came back after the ``other`` was ``erased``; one that lacks ``labels`` or its ``medicine``; several
             resources that were ``merged``; one that was ``moved`` to the ``other``, of another patient; one that may
-            be ``outdated``; or one that came by a ``number`` which identifies nobody.
+            be ``outdated``; or one that arrived under a ``number`` (MRN) which identifies nobody.
         is_sure: whether the node can correct it without a person's choice.
         is_newer: whether the other record needs the newest version of this one.
         version: for ``replaced``, the position of the last version that belongs to this record.
@@ -250,8 +250,8 @@ class MixupReview:
         return [*_find_merged(self._parts, file), *_find_mixups(file), *bare, *doubtful, *self._by_void_number(file)]
 
     def _by_void_number(self, file: PatientFile) -> Iterator[Mixup]:
-        """Yield the records that named their patient only by numbers which others may have too."""
-        numbers, why = self._parts.patient_numbers, "it came by a number that does not identify a patient"
+        """Yield the records that named their patient only by MRNs which others may have too."""
+        numbers, why = self._parts.patient_numbers, "it came with an MRN that does not identify a patient"
         if not (void := numbers.digests(numbers.void_numbers(file.patient))):
             return
         deliveries = numbers.deliveries([version for each in file.stored.all_records() for version in file.ids(each)])
@@ -266,7 +266,7 @@ class MixupReview:
         """Correct the sure mixups, and those that the person ``by`` wants ``joined`` or ``split``.
 
         Wait for the commits. Return each mixup, and whether it was corrected. Raises the same errors as
-        ``Storing.carry_out``.
+        ``IngestExecutor.execute``.
         """
         doubles, merged = ({*map(self._parts.known.first_of, each)} for each in (joined, split))
         confirmed, results = {"double": doubles, "moved": doubles, "merged": merged}, list[tuple[Mixup, bool]]()
@@ -323,7 +323,7 @@ class MixupReview:
         The record loses the facts of the others last, so it is found again after an interruption.
         """
         known, document = self._parts.known, await in_thread(file.document, record)
-        assert document is not None, "the mixup was found under the patient's turn"
+        assert document is not None, "the mixup was found under the patient's lock"
         versions, topics = file.versions(record), await in_thread(file.topics, record)
         # A version that does not begin another resource belongs to the one before it.
         beginnings, resources, name = {after for _, after in merges_in(document)}, dict[str, list[bytes]](), ""
@@ -359,7 +359,7 @@ class MixupReview:
         await self._storing.withdraw_misfiled(file, moved.record, entry.patient)
 
     async def _pass_on(self, file: PatientFile, mixup: Mixup, version: bytes) -> bool:
-        """Give the other record what it lacks of a version: its content if that is newer, its filing, and its names."""
+        """Give the other record what it lacks of a version: its content if newer, its metadata, and its names."""
         count, known = len(file.ids(mixup.other)), self._parts.known
         own, other = [await in_thread(file.topics, each) for each in (mixup.record, mixup.other)]
         if mixup.kind == "double":
@@ -386,12 +386,12 @@ class MixupReview:
 
 
 async def link_old_records(parts: FilingParts) -> None:
-    """Give the records of earlier releases their facts, and shut parts and doubles out together. This runs once."""
+    """Compute the facts of earlier releases' records, and link their parts and duplicates. This runs once."""
     await parts.known.read_old_records(partial(link_by_facts, parts.known, parts.wholes))
 
 
 async def link_by_facts(known: KnownRecords, wholes: RecordLinks, patient: bytes) -> None:
-    """Store the links between a patient's wholes and parts, and between doubles, as their facts show them."""
+    """Store the links between a patient's wholes and parts, and between duplicates, as their facts show them."""
 
     def find_links() -> set[Link]:
         file = PatientFile(known, patient)
@@ -403,9 +403,9 @@ async def link_by_facts(known: KnownRecords, wholes: RecordLinks, patient: bytes
 
 
 # --- Records of another patient ---------------------------------------------------------------------------------------
-# If a number was linked to the wrong patient, the records that came by it move with it. The link changes first, so that
-# new records reach the right patient. Each request then moves records for a while. What is left to do follows from the
-# trace of the link, so a request can be repeated after any interruption.
+# If an MRN was linked to the wrong patient, the records that arrived under it move with it. The link changes first, so
+# that new records reach the right patient. Each request then moves records for a while. The remaining work follows from
+# the link's history, so a request can be repeated after any interruption.
 
 
 PAGE_S = 2.0
@@ -418,10 +418,10 @@ _ONLY_THIS_RECORD = ("record.erased", "record.unclear", "record.too_large", "rec
 
 
 class MoveWish(msgspec.Struct, frozen=True, kw_only=True):
-    """The numbers to move.
+    """The MRNs (``numbers``) to move to another patient.
 
     Attributes:
-        only: leave the other numbers that came with them.
+        only: leave the other MRNs that came with them.
         records: undecided records that move too; with ``all``, every one.
         dry_run: only decide.
     """
@@ -445,19 +445,19 @@ class _MovePlan(NamedTuple):
 
 
 class NumberMover:
-    """Moves numbers to other patients. Only one move may run at a time."""
+    """Moves MRNs and their records to other patients. Only one move may run at a time."""
 
     def __init__(self, parts: FilingParts) -> None:
-        """Move the numbers and records of a node's member."""
+        """Move the MRNs and records of a node's member."""
         self._parts = parts
         self._numbers = parts.patient_numbers
         self._other_files = OtherFiles(parts.known.data_keys)
         self._filing = Filing(parts)
 
     async def move(self, wish: MoveWish, target: bytes, cause: Cause) -> MoveProgress:
-        """Give numbers to the patient ``target``, and move records for a while. Return what was done and what is left.
+        """Give MRNs to the patient ``target``, and move records for a while. Return what was done and what is left.
 
-        Raises the same errors as ``Filing.deliver``.
+        Raises the same errors as ``IngestService.ingest``.
         """
         wrong = [number for number in wish.numbers if await self.owner(number) != target]
         numbers = await in_thread(self._moving_numbers, wish, wrong, target)
@@ -492,33 +492,33 @@ class NumberMover:
         )
 
     async def owner(self, number: str) -> bytes:
-        """Return the patient who has a number.
+        """Return the patient who has an MRN.
 
         Raises:
             FilingError: nobody has it.
         """
         owner = await in_thread(self._numbers.owner, number)
         if owner is None:
-            detail, hint = f"this member knows no patient by {number}", "write the number as SYSTEM|VALUE"
+            detail, hint = f"this member knows no patient by {number}", "write the MRN as SYSTEM|VALUE"
             raise FilingError(Obstacle.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
         return owner
 
     def _moving_numbers(self, wish: MoveWish, wrong: Sequence[str], target: bytes) -> list[str]:
-        """Return the ``wrong`` numbers last. As long as they are wrong, a repeated request finds the others."""
+        """Return the ``wrong`` MRNs last. As long as they are wrong, a repeated request finds the others."""
         sources = self._sources(wish.numbers, target) if wish.all and not wish.only else ()
         numbers = [*(each for source in sources for each in self._numbers.renumberings(wish.numbers, source)), *wrong]
         return [*self._numbers.companions(numbers, only_ids=wish.only), *numbers]
 
     def _sources(self, numbers: Sequence[str], target: bytes) -> list[bytes]:
-        """Return the other files that have or had some numbers."""
+        """Return the other charts that have or had these MRNs."""
         former = {each.source for number in numbers for each in self._numbers.moves(number)}
         return sorted(former.union(filter(None, map(self._numbers.owner, numbers))) - {target})
 
     def _keep_exclusions(self, target: bytes, numbers: Sequence[str]) -> None:
-        """Let the exclusions of a file that loses these numbers apply to the target, if both may be one person's.
+        """Apply the exclusions of a chart that loses these MRNs to the target, if both may be one person's.
 
-        They are two people's if the file is frozen, or keeps another patient's number of the same system. The target
-        gets the file's namesakes in any case: nobody knows by which number's name a search has found them.
+        They are two people's if the chart is frozen, or keeps another patient's MRN of the same system. The target
+        always gets the chart's possible matches: it is unknown by which MRN's name a search found them.
         """
         state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
         for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
@@ -545,7 +545,7 @@ class NumberMover:
         return entry
 
     def _plan(self, wish: MoveWish, target: bytes, numbers: Sequence[str]) -> _MovePlan:
-        """Sort the records of everybody who had these numbers wrongly. ``numbers`` are about to move."""
+        """Sort the records of everybody who had these MRNs wrongly. ``numbers`` are about to move."""
         known, plan = self._numbers, _MovePlan([], [], [])
         for source in self._sources(wish.numbers, target):
             gone = [each for each in known.numbers_of(target) if source in {m.source for m in known.moves(each)}]
@@ -567,7 +567,7 @@ class NumberMover:
         )
 
     def _records_of(self, patient: bytes) -> dict[bytes, frozenset[str]]:
-        """Return the records that a file can lose, oldest first, with the digests of the numbers they came by."""
+        """Return the records that can leave a chart, oldest first, with the digests of their MRNs."""
         state, known = self._parts.ledger.state, self._parts.known
         known.index_of(patient)
         found = PEOPLE.get(state, patient)
@@ -583,7 +583,7 @@ class NumberMover:
         return records
 
     def _has_ended(self, record: bytes) -> bool:
-        """Tell whether a record is withdrawn or erased. It does not move, but a version of it may still open."""
+        """Tell whether a record is withdrawn or erased. It does not move, but a version of it may still be readable."""
         known, newest = self._parts.known, load_versions(self._parts.ledger.state, record)[-1]
         stored = known.find(newest)
         is_withdrawn = bool(stored and stored.facts and stored.facts.withdrawn)
@@ -593,12 +593,12 @@ class NumberMover:
         return self._parts.closures.is_misfiled(versions[-1]) or not any(map(self._parts.known.data_keys.has, versions))
 
     async def _close(self, record: bytes, target: bytes) -> None:
-        """Close a record that stays in the wrong file. A backup or another holder may still have a lost one."""
+        """Block a record that stays in the wrong chart. A backup or another holder may still have a lost one."""
         versions = load_versions(self._parts.ledger.state, record)
         await self._parts.closures.misfile(versions, len(versions), target)
 
     def _numbers_in(self, version: bytes) -> list[str]:
-        """Return the numbers that a record names. Earlier releases did not store by which number a record came."""
+        """Return the MRNs in a record. Earlier releases did not store under which MRN a record arrived."""
         with suppress(FilingError, *_UNREADABLE):
             content = self._content(version)
             if resource := resource_in(content):
@@ -629,7 +629,7 @@ class NumberMover:
         content = await in_thread(self._rewritten, version, target)
         await in_thread(self._numbers.keep_record_move, record, RecordMove(version))
         made = (await self._filing.move(version, target, content)).deposited
-        assert made is not None, "the filing refuses a record that it does not add"
+        assert made is not None, "ingestion refuses a record that it does not add"
         await in_thread(self._keep_former_ids, target, record, made.record)
         await self._numbers.note_delivery([made.record], numbers)
         await in_thread(self._numbers.keep_record_move, record, RecordMove(version, made.record))

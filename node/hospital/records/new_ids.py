@@ -1,4 +1,4 @@
-"""Copies what a member has stored about accepted records to their new ids, when they have to be filed again."""
+"""Copies the metadata of accepted records to their new ids, when they must be registered again."""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,4 @@
-"""Compares the patient of a file with the patient for whom it is added, also in the documents that lie in it."""
+"""Checks that a resource, and the documents embedded in it, are about the patient of the chart."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -22,10 +22,10 @@ async def is_about_another(numbers: PatientNumbers, patient: bytes, resource: di
 
 
 async def stranger_in(numbers: PatientNumbers, patient: bytes, documents: Iterable[dict[str, Any]]) -> str:
-    """Say why documents are about somebody else, if their numbers are unfamiliar; empty if nothing shows that.
+    """Return why documents with unfamiliar MRNs are about another patient; empty if nothing shows that.
 
-    HL7 version 2 and DICOM seldom name the system of a number as FHIR does. So names and birth dates are compared with
-    all that the hospital knows of the patient, and a number is also tried in the hospital's and the patient's systems.
+    HL7 version 2 and DICOM seldom name an MRN's system as FHIR does. So names and birth dates are compared with all
+    that the hospital knows of the patient, and an MRN is also tried in the hospital's and the patient's systems.
     """
     people = {repr(each): each for document in documents for each in _subjects(document)}
     if not people:
@@ -44,17 +44,17 @@ async def stranger_in(numbers: PatientNumbers, patient: bytes, documents: Iterab
         tried = [f"{system}|{value}" for system in systems for value in values]
         is_anothers = bool(tried) and {*tried}.isdisjoint(own) and await numbers.compare(patient, tried) == "another"
         if is_anothers and not await _is_confirmed(numbers, patient, own, traits):
-            return "this hospital knows another patient by the number in the document"
+            return "the MRN in the document belongs to another patient at this hospital"
     return ""
 
 
 async def _is_confirmed(numbers: PatientNumbers, patient: bytes, own: list[str], traits: Traits) -> bool:
-    """Tell whether a birth date that fits was really compared. Then a number may be another hospital's."""
+    """Tell whether a birth date that fits was really compared. Then an MRN may be another hospital's."""
     return bool(traits.births) and bool(await numbers.differences(patient, own, Traits(births=(_NOBODYS_BIRTH,))))
 
 
 async def has_uncompared(numbers: PatientNumbers, patient: bytes, documents: Iterable[dict[str, Any]]) -> bool:
-    """Tell whether documents name a person, but by no number, name or birth date that the hospital can compare."""
+    """Tell whether documents name a person, but by no MRN, name or birth date that the hospital can compare."""
     people = {repr(each): each for document in documents for each in _subjects(document)}
     own = await in_thread(numbers.numbers_of, patient, reads_only=True) if people else []
     for person in people.values():

@@ -1,4 +1,4 @@
-"""Fetches the label key and the key boxes of patients who have chosen this hospital.
+"""Fetches the label key and the key backups of patients who have chosen this hospital.
 
 The node fetches them from the earlier hospital at once, because that hospital may leave the network later.
 """
@@ -21,14 +21,14 @@ log = logging.getLogger("caretrace.custody")
 
 
 class Newcomers(PatientFollower):
-    """The patients who have chosen this hospital, and whose label key or key boxes have not arrived."""
+    """Fetches the label key and the key backups of each patient who has transferred to this hospital."""
 
     name = "new_patients"
     stored_as = b"new patients with missing keys"
     retry_s = RETRY_S
 
     def __init__(self, context: MemberContext, data_keys: DataKeys, labels: Labels, key_boxes: KeyBoxes) -> None:
-        """Use a node's parts. Nothing is fetched before ``run``."""
+        """Use a node's components. Nothing is fetched before ``run``."""
         super().__init__(context, data_keys)
         self._labels = labels
         self._key_boxes = key_boxes
@@ -50,6 +50,6 @@ class Newcomers(PatientFollower):
             has_boxes = await self._key_boxes.take_over(patient)
             await self._labels.take_over(patient)
         except (LabelKeyError, VaultError) as error:
-            log.warning("the keys of new patient %s have not arrived: %s", patient.hex(), error)
+            log.warning("the keys of transferred patient %s have not arrived: %s", patient.hex(), error)
             return False
         return has_boxes

@@ -1,7 +1,7 @@
-"""Decides what a delivered resource is to the records that a hospital has: the same, a correction, new, or unclear.
+"""Decides whether a delivered resource repeats a stored record, corrects one, is new, or is unclear.
 
-Pure: no files, no network, no clock. ``decide`` is the only place that answers this question. The table in
-docs/spec/filing.md has the rules in words.
+Pure: no files, no network, no clock. Only ``decide_record_identity`` makes this decision. The table in
+docs/spec/filing.md lists the rules.
 """
 
 from collections import Counter, defaultdict
@@ -22,7 +22,7 @@ OPTIONS_MAX = 8
 _ONE_PER_NUMBER = frozenset(
     {"AllergyIntolerance", "CarePlan", "Composition", "Condition", "Encounter", "EpisodeOfCare"}
 )
-"""Types whose identifier names one thing. Results, medicines and letters may share that of their order or stay."""
+"""Types whose identifier is unique. Results, medicines and letters may share that of an order or encounter."""
 _RESULTS = frozenset({"Composition", "DiagnosticReport", "DocumentReference", "ImagingStudy", "Observation"})
 """Types whose final version only changes by a version that says so."""
 _FINDINGS = frozenset({"AllergyIntolerance", "Condition"})
@@ -45,7 +45,7 @@ class Document:
 
     @property
     def newest(self) -> Facts:
-        """The version that counts."""
+        """The current version."""
         return self.versions[-1]
 
     @cached_property
@@ -70,7 +70,7 @@ class Document:
 
 
 class Pairing(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """What the rest of its file tells about a resource. ``paired`` finds it.
+    """What the rest of its file tells about a resource. ``pair_resources`` finds it.
 
     Attributes:
         record: the record that it is, if none of its names is known.
@@ -114,7 +114,7 @@ class How(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Decision(NamedTuple):
-    """The answer, the record that it is about, and the reason or the question in words.
+    """The verdict, the record that it is about, and the reason or the question for the sender.
 
     ``options`` are the records to choose from. ``version`` is the position of the earlier version that came again.
     """
@@ -129,13 +129,13 @@ class Decision(NamedTuple):
 SEVERAL = "several records have this identifier"
 _ERASED = "the patient has erased it"
 _LATER = "a later version is here"
-_ELSEWHERE = "it is in another patient's file"
-_HIDDEN = "the patient has shut or erased a record that says the same"
+_ELSEWHERE = "it is in another patient's chart"
+_HIDDEN = "the patient has excluded or erased a record that says the same"
 _Found = Document | Decision | None
 
 
 def decide(known: Sequence[Document], new: Facts, how: How, elsewhere: Sequence[Document] = ()) -> Decision:
-    """Say what a delivered resource is to a patient's records.
+    """Decide how a delivered resource relates to a patient's records.
 
     ``known`` must contain all records of the patient that have one of ``search_keys``, and those that ``how`` names.
     ``elsewhere`` are records of other patients with one of its names.
@@ -219,7 +219,7 @@ def search_keys(new: Facts) -> Iterator[tuple[str, ...]]:
 def _of_its_type(known: Iterable[Document], new: Facts) -> list[Document]:
     """Return the records that a resource of this type may be a version of.
 
-    Attack: a program that may only send results names a diagnosis as its record, and so withdraws it.
+    Attack: a client that may only send results names a diagnosis as its record, and so withdraws it.
     """
     types = _LETTERS if new.type in _LETTERS else {new.type}
     files = {""} if new.type in _FILES else set()
@@ -228,7 +228,7 @@ def _of_its_type(known: Iterable[Document], new: Facts) -> list[Document]:
 
 def _terms(facts: Facts) -> list[str]:
     terms = [*facts.codes, *facts.words]
-    # A diagnosis may get another code, and a stay has none. So they are also found by their time alone.
+    # A diagnosis may get another code, and an encounter has none. So they are also found by their time alone.
     by_time = [""] if facts.day and (facts.type in _ONE_PER_NUMBER or not terms) else []
     return [f"{facts.type} {term}" for term in (*terms, *by_time)]
 
@@ -264,8 +264,8 @@ def _put(known: Sequence[Document], elsewhere: Sequence[Document], new: Facts, h
     if found:
         return found[0]
     if moved:
-        # The other file may be the same person's.
-        question = "it was erased in another file: by this patient?"
+        # The other chart may be the same person's.
+        question = "it was erased in another chart: by this patient?"
         return _ask(question if moved[0].is_erased else f"{_ELSEWHERE}: was it moved?", moved)
     # It may have come before under another name. That must not bring back an erased record, or replace another.
     return _unaddressed(known, elsewhere, new, how)
@@ -293,7 +293,7 @@ def _is_another(document: Document, new: Facts, pairing: Pairing, *, is_put: boo
     if not (is_lasting or pairing.has_sibling) or _is_related(document, new):
         return False
     if _has_id(document, new):
-        # Release 0.5.0 took the second of two equal doses for a copy of the first, and noted its id as an alias.
+        # Release 0.5.0 took the second of two equal doses for a copy of the first, and stored its id as an alias.
         is_alias = all(each.address.name != new.address.name for each in document.versions)
         return pairing.has_sibling and is_alias and document.record not in (pairing.record, *pairing.others)
     if pairing.has_sibling and document.record not in (pairing.record, *pairing.others):
@@ -302,7 +302,7 @@ def _is_another(document: Document, new: Facts, pairing: Pairing, *, is_put: boo
 
 
 def merges_in(document: Document) -> list[tuple[int, int]]:
-    """Return the positions of neighbouring versions that may be two resources which release 0.5.0 has filed as one."""
+    """Return the positions of neighbouring versions that may be two resources which release 0.5.0 has merged."""
 
     def may_be_two(before: Facts, after: Facts) -> bool:
         one, other = before.address, after.address
@@ -325,7 +325,7 @@ def may_be_outdated(document: Document) -> bool:
 
 
 def _doubt(apart: Sequence[Document], new: Facts, pairing: Pairing) -> Decision | None:
-    """Ask before a new id brings back what the patient has shut or erased, or leaves a wrong record uncorrected."""
+    """Ask before a new id brings back what the patient has excluded or erased, or leaves a wrong record uncorrected."""
     may_correct = new.corrects and not pairing.has_sibling
     similar = [each for each in apart if may_correct or each.is_shut or each.is_erased]
     if pairing.has_sibling:
@@ -455,7 +455,7 @@ def _is_alone(found: Sequence[Document], pairing: Pairing) -> bool:
 
 
 def _by_foreign_id(known: Sequence[Document], new: Facts) -> _Found:
-    """Find a record that came with the same id from another program, or before the node knew its senders."""
+    """Find a record that came with the same id from another client, or before the node knew its senders."""
     for document in _best_first(known, new):
         for address in document.addresses:
             if not address.name or address.name != new.address.name or (address.server and new.address.server):
@@ -523,7 +523,7 @@ def _nameless(known: Sequence[Document], new: Facts, pairing: Pairing) -> _Found
         return _ask(f"it {'withdraws' if new.withdrawn else 'corrects'} a record without naming it", doubts)
     if pairing.is_renumbered and (doubts := [each for each in others if _may_be_renumbered(each, new)]):
         return _ask("its file has no lasting ids, and it may be a new version of these", doubts)
-    # A question costs somebody's time. So ask only if a wrong guess would open what the patient has shut.
+    # A question costs somebody's time. So ask only if a wrong guess would reveal an excluded record.
     shut = [each for each in similar if (each.is_shut or each.is_erased) and _may_open(each, new)]
     return _ask(_HIDDEN, shut) if shut else None
 
@@ -533,11 +533,11 @@ def _revealing(known: Sequence[Document], new: Facts, decision: Decision) -> Dec
     own = [each for each in known if each.record == decision.record]
     if new.withdrawn or any(each.is_shut for each in own):
         return None
-    # What an open record holds is no secret. Letters may share a logo.
+    # The content of a record that is not excluded is no secret. Letters may share a logo.
     shown = {held for each in known if not (each.is_shut or each.is_erased) for held in _shared(each, new)}
     for each in known:
         if (each.is_shut or each.is_erased) and _shared(each, new) - shown:
-            why = f"it shares a file or a result with {each.record}, which the patient has shut or erased"
+            why = f"it shares a file or a result with {each.record}, which the patient has excluded or erased"
             return Decision("ask", each.record, why, _ids(own))
     return None
 
@@ -558,7 +558,7 @@ def _is_rewrapped(document: Document, new: Facts) -> bool:
 
 
 def _compared(document: Document, new: Facts, how: How) -> Decision:
-    """Say what a resource is to its own record."""
+    """Decide how a resource relates to its own record."""
     record, before, order = document.record, document.newest, _order(document, new)
     if document.is_erased:
         return Decision("erased", record, _ERASED)
@@ -778,7 +778,7 @@ def _fits(document: Document, new: Facts) -> bool:
 
 
 def _may_be_renumbered(document: Document, new: Facts) -> bool:
-    """Tell whether to ask about a record. A shut diagnosis must not come back under another code."""
+    """Tell whether to ask about a record. An excluded diagnosis must not come back under another code."""
     is_recoded = new.type in _ONE_PER_NUMBER and document.described.type == new.type
     is_recoded = is_recoded and _same_time(document.described, new) is True
     is_named = document.is_shut or document.is_erased or _has_id(document, new)
@@ -799,7 +799,7 @@ def _says_nothing(new: Facts) -> bool:
 
 
 def _may_open(document: Document, new: Facts) -> bool:
-    """Tell whether a similar resource may reveal a shut record. A dated result says nothing about an undated one."""
+    """Tell whether a similar resource may reveal an excluded record. A dated result reveals no undated one."""
     return new.type in _ONE_PER_NUMBER or bool(document.described.day) == bool(new.day)
 
 
@@ -897,7 +897,7 @@ def _is_alike(document: Document, new: Facts) -> bool:
     before = document.described
     if before.type != new.type or _differences(document, new):
         return False
-    # Stays have no code, so their beginning has to be enough.
+    # Encounters have no code, so their beginning has to be enough.
     return _same_matter(before, new) or (bool(new.moment) and new.moment == before.moment and new.type == "Encounter")
 
 

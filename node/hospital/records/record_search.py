@@ -1,11 +1,11 @@
-"""Searches a patient's list of records, and notes each look on the ledger (docs/spec/records.md, Searches).
+"""Searches a patient's records, and logs each listing on the ledger (docs/spec/records.md, Searches).
 
-The ledger knows only categories and years. The custodian also tells a record's FHIR type and dates, but only of records
-that the reader may read, and only after the ledger shows that they have looked at the list. It tells no codes: a
-search by code opens the records, so that each one is in the patient's trail. A record of another type is in the answer
-if it may hold facts of the wanted type, so that the reader learns what was not searched.
+The ledger knows only categories and years. The custodian also discloses a record's FHIR type and dates, but only of
+records that the reader may read, and only after the listing is on the ledger. It discloses no codes: a search by code
+reads the records, so that each one is in the patient's trail. A record of another type is in the response if it may
+hold facts of the wanted type, so that the reader learns what was not searched.
 
-For a chart, it tells on the same terms which records are paperwork, and which have lasting facts.
+For a chart summary, it discloses on the same terms which records are paperwork, and which have lasting facts.
 """
 
 import heapq
@@ -179,7 +179,7 @@ class Catalogue:
         self._cursors = Recent[SearchRequest, _Cursor](CURSORS_MAX)
 
     async def select(self, request: SearchRequest) -> Selection:
-        """Ask all custodians of a patient, and merge their answers.
+        """Ask all custodians of a patient, and merge their responses.
 
         If one does not answer, or runs a release that cannot, this node selects its records by what the ledger knows.
 
@@ -266,7 +266,7 @@ class Catalogue:
         return await in_thread(self._own_relevances, request, reads_only=True)
 
     def _own_relevances(self, request: RelevanceRequest) -> _Relevances:
-        """Return the relevance of this member's records; None if it cannot open them now. This blocks on the vault."""
+        """Return the relevance of this member's records; None if it cannot read them now. This blocks on the vault."""
         named, names = frozenset(request.records), all_names(self._context.member, self._context.state)
         lines = self.index.lines_of(request.patient)
         is_offered, known = self._offer(request), self._held.knowledge().known
@@ -288,7 +288,7 @@ class Catalogue:
         return is_ready and reader is not None and acts_for(peer, reader.member, self._context.state)
 
     async def _is_noted(self, request: SearchRequest | RelevanceRequest) -> bool:
-        """Wait until the ledger says that the reader has looked at the patient's list today."""
+        """Wait until the ledger says that the reader has listed the patient's records today."""
         return await wait_until_noted(
             self._context.ledger,
             request.patient,
@@ -299,7 +299,7 @@ class Catalogue:
         )
 
     def _own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
-        """Return this member's first records; None if it cannot open them now. This blocks on the vault."""
+        """Return this member's first records; None if it cannot read them now. This blocks on the vault."""
         try:
             found = self._in_order(request, timing)
             last = found[-1].position if len(found) == request.limit else None
@@ -422,7 +422,7 @@ class Catalogue:
             if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
                 return DENIED
             code = clear(record, known(record)).for_search(state, request.reader, treatment, now_ms // 1000)
-            # The DocumentReference has only the ledger's facts, and tells programs that the record is withdrawn.
+            # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.
             return "" if code == MISFILED and has_all_versions else code
 
         return refusal
@@ -434,7 +434,7 @@ class Catalogue:
         except VaultUnreachableError:
             raise
         except (BlobError, VaultError) as error:
-            log.error("record %s cannot be opened: %s; see caretrace vault verify", line.record.hex(), error)
+            log.error("record %s cannot be decrypted: %s; see caretrace vault verify", line.record.hex(), error)
             return None
 
     def _entry(self, record: bytes) -> RecordEntry:
@@ -479,13 +479,13 @@ def _is_after(found: Match, request: SearchRequest) -> bool:
     return (after := _after(request)) is None or _rank(found) > after
 
 
-# --- Noting who has looked --------------------------------------------------------------------------------------------
-# The ledger has these notes since protocol version 1.
+# --- Logging each listing  --------------------------------------------------------------------------------------------
+# The ledger has these entries since protocol version 1.
 
 
 NOTE_LIFETIME_S = 600
 NOTED_WITHIN_MS = 600_000
-"""A note of the day before still counts for so long, because the clocks of two members differ."""
+"""A listing of the previous day still counts for this long, because members' clocks differ."""
 
 
 async def wait_until_noted(
@@ -496,7 +496,7 @@ async def wait_until_noted(
     reach: Callable[[int], Awaitable[bool]],
     timeout_s: float,
 ) -> bool:
-    """Wait until the ledger says that a reader has looked at a patient's list today. Return whether it does.
+    """Wait until the ledger says that a reader has listed a patient's records today. Return whether it does.
 
     ``reach`` waits for a height. If it returns False, the waiting ends early.
     """
@@ -512,15 +512,15 @@ async def wait_until_noted(
 
 
 class Listings:
-    """Submits notes about shown lists, at most one a day for each reader and patient."""
+    """Logs on the ledger who has listed a patient's records, at most once a day per reader and patient."""
 
     def __init__(self, context: MemberContext) -> None:
-        """Sign notes as the member."""
+        """Sign the transactions as the member."""
         self._context = context
         self._pending_until_ms: dict[tuple[bytes, bytes], int] = {}
 
     async def note(self, patient: bytes, practitioner: bytes | None) -> None:
-        """Note that a practitioner, or the operator of this node, was shown the list of a patient's records."""
+        """Log that a practitioner, or the operator of this node, was shown the list of a patient's records."""
         state, now_ms = self._context.state, self._context.wall_ms()
         if version_in_force(state) < 1 or not isinstance(PEOPLE.get(state, patient), Patient):
             return
@@ -535,4 +535,4 @@ class Listings:
         answer = await self._context.send(NoteListing(patient, practitioner), now_ms // 1000 + NOTE_LIFETIME_S)
         if not isinstance(answer, bytes):
             del self._pending_until_ms[patient, reader]
-            log.warning("a look at a patient's list of records was not noted: %s", answer.code)
+            log.warning("a listing of a patient's records was not logged on the ledger: %s", answer.code)

@@ -1,8 +1,8 @@
 """Keeps each accepted record until the ledger has decided about it.
 
-The node stores the call that registers a record, and signs it again whenever a block proves that it has expired. Most
-records keep their id. A correction gets a new one, and so does any record under protocol version 0 or 1, or after a
-change of the service key. The old id then leads to the new one (docs/spec/records.md, Registration).
+The node stores the transaction that registers a record, and signs it again whenever a block proves that it has expired.
+Most records keep their id. A correction gets a new one, and so does any record under protocol version 0 or 1, or after
+a change of the service key. The old id then leads to the new one (docs/spec/records.md, Registration).
 """
 
 import logging
@@ -37,7 +37,7 @@ from storage.database import HistoryError
 log = logging.getLogger("caretrace.custody")
 
 LIFETIME_S = 600
-"""Of a call whose ids survive a new signature. The others live for 23 hours."""
+"""The lifetime of a transaction whose record ids survive a new signature. The others live for 23 hours."""
 PROMPT_MS = 60_000
 """A sender waits this long for the ledger. It may not learn of a later refusal."""
 REFUSED_DAYS = 30
@@ -51,7 +51,7 @@ class Registration(msgspec.Struct, frozen=True, kw_only=True):
     """Accepted records that the ledger has not registered. Nodes store this form: do not rename fields.
 
     Attributes:
-        envelope: the signed call. Release 0.5.0 did not store it, so it is empty for the records that it left.
+        envelope: the signed transaction. Release 0.5.0 did not store it, so it is empty for the records that it left.
         refusal: the code with which the ledger has refused them, at the block time ``refused_ms``.
     """
 
@@ -82,14 +82,14 @@ def owed_in(data_keys: DataKeys) -> dict[bytes, Registration]:
 
 
 def current_id(data_keys: DataKeys, record: bytes) -> bytes:
-    """Return the id that a record has now. It is another one if the record had to be filed again. This blocks."""
+    """Return a record's current id, which changes if it had to be registered again. This blocks."""
     while newer := data_keys.find_known(_NEW_ID + record):
         record = newer
     return record
 
 
 class Registrations(Follower[bytes]):
-    """The registrations that this member owes.
+    """Resubmits this member's pending record registrations until the ledger has decided.
 
     Attributes:
         on_new_ids: gets a patient, and the new ids of records by their old ones. It copies what the old ones have.
@@ -102,7 +102,7 @@ class Registrations(Follower[bytes]):
     def __init__(
         self, context: MemberContext, vault: Vault, data_keys: DataKeys, on_decided: Callable[[Iterable[bytes]], None]
     ) -> None:
-        """Load what was owed when the node stopped. ``on_decided`` gets the ids that are no longer pending."""
+        """Load what was pending when the node stopped. ``on_decided`` gets the ids that are no longer pending."""
         super().__init__(context)
         self._vault = vault
         self._data_keys = data_keys
@@ -113,9 +113,9 @@ class Registrations(Follower[bytes]):
         self._owed: dict[bytes, Registration] = {}
         self._by_transaction: dict[bytes, bytes] = {}
         self._transactions: dict[bytes, bytes] = {}
-        # By key: the height at which its call was last known to be pending.
+        # By job: the height at which its transaction was last known to be pending.
         self._pending_at: dict[bytes, int] = {}
-        # If a disk is missing, ``keys_due`` finds them later.
+        # If a disk is missing, ``pending_jobs`` finds them later.
         with suppress(VaultUnreachableError):
             for key, owed in owed_in(data_keys).items():
                 self._note(key, owed)
@@ -133,7 +133,7 @@ class Registrations(Follower[bytes]):
         return [owed for owed in self._owed.values() if owed.refusal]
 
     def patient_of(self, owed: Registration) -> bytes:
-        """Return the patient of a registration; empty if its call is not known."""
+        """Return the patient of a registration; empty if its transaction is not known."""
         call = decode_transaction(owed.envelope).arguments if owed.envelope else None
         if isinstance(call, AmendRecord | AmendRecordOfKinds):
             corrected = RECORDS.get(self._context.state, call.record)
@@ -141,7 +141,7 @@ class Registrations(Follower[bytes]):
         return call.patient if call else b""
 
     def sign(self, call: Value, accepted_ms: int | None = None) -> Registration:
-        """Sign a call that registers records. This stores nothing."""
+        """Sign a transaction that registers records. This stores nothing."""
         lifetime_s = LIFETIME_S if isinstance(call, RegisterRecords) else LASTING_S
         not_after_s = self._context.now_s() + lifetime_s
         _, envelope = self._context.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
@@ -164,7 +164,7 @@ class Registrations(Follower[bytes]):
         self._note(key, owed)
         try:
             (answer,) = await self._context.submit((owed.envelope,))
-            # After a rescan, the follower may have been faster.
+            # After a rescan, the worker may have been faster.
             if not isinstance(answer, bytes) and not RECORDS.get(self._context.state, key):
                 await self._discard(key)
                 return answer
@@ -175,7 +175,7 @@ class Registrations(Follower[bytes]):
                 self.want(key)
 
     async def retry_refused(self) -> None:
-        """Ask the ledger again about all refused records whose call is known."""
+        """Ask the ledger again about all refused records whose transaction is known."""
         async with self._changing:
             for key, owed in tuple(self._owed.items()):
                 if owed.refusal and owed.envelope:
@@ -194,7 +194,7 @@ class Registrations(Follower[bytes]):
         """Return the registrations that a block has decided."""
         known = self._by_transaction
         keys = [known[each.id] for each in block.transactions if each.id in known] if known else []
-        # At once, so that a sender who tries again after a refusal is not told to wait for the refused call.
+        # At once, so that a sender who tries again after a refusal is not told to wait for the refused transaction.
         for record in (record for key in keys for record in self._owed[key].records):
             self._transactions.pop(record, None)
         return keys
@@ -215,7 +215,7 @@ class Registrations(Follower[bytes]):
         async with self._changing:
             await self._remove_registered(key for key in keys if self._pending_at.get(key) != height)
         for key in keys:
-            # Only a new block can change anything. During an outage, very many keys may be waiting.
+            # Only a new block can change anything. During an outage, very many jobs may be waiting.
             if self._pending_at.get(key) != height:
                 async with self._changing:
                     if key in self._owed and not await self._settle(key):
@@ -281,7 +281,7 @@ class Registrations(Follower[bytes]):
         return self._context.ledger.head.header.time_ms // 1000 > owed.not_after_s
 
     async def _submit_again(self, key: bytes) -> bool:
-        """Make sure that a call is pending. Return False if the mempool is full, so that newer ones wait."""
+        """Make sure that a transaction is pending. Return False if the mempool is full, so that newer ones wait."""
         height, owed = self._context.ledger.head.height, self._owed[key]
         if self._has_expired(owed):
             owed = await self._sign_again(key, owed)
@@ -292,7 +292,7 @@ class Registrations(Follower[bytes]):
             (answer,) = await self._context.submit((owed.envelope,))
             if not isinstance(answer, bytes):
                 self._pending_at.pop(key, None)
-                log.debug("the registration of %s is not taken yet: %s", owed.records[0].hex(), answer.detail)
+                log.debug("the registration of %s is not accepted yet: %s", owed.records[0].hex(), answer.detail)
                 return answer.code != "mempool.full"
         self._pending_at[key] = height
         return True
@@ -313,7 +313,7 @@ class Registrations(Follower[bytes]):
         return owed
 
     def _registered(self, owed: Registration) -> tuple[bytes, ...]:
-        """Return the ids under which the ledger has the contents of a call; empty if it does not.
+        """Return the ids under which the ledger has the contents of a transaction; empty if it does not.
 
         A backup may have a registration that the node signed again, with new ids, after the backup was made.
         """
@@ -323,7 +323,7 @@ class Registrations(Follower[bytes]):
         ids = {
             entry.commitment: record
             for record, entry in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
-            # Attack: another member copies the commitment from the pending call.
+            # Attack: another member copies the commitment from the pending transaction.
             if entry.commitment in commitments and acts_for(self._context.member, entry.custodian, state)
         }
         return tuple(ids[each] for each in commitments) if len(ids) == len(commitments) else ()
@@ -334,7 +334,7 @@ class Registrations(Follower[bytes]):
             for old, new in new_ids.items():
                 if is_destroyed_at(self._context.state, self._context.member, new):
                     destroy(self._vault, data_keys, old)
-                # A key that is lost stays lost under the new id, where the samples find it.
+                # A key that is lost stays lost under the new id, where the scrubber finds it.
                 with suppress(BlobNotFoundError, DataKeyDamagedError):
                     data_keys.keep(new, data_keys.get(old))
                     data_keys.destroy(old)

@@ -3,9 +3,9 @@
 The ledger has decided before, by what every member knows. The holder knows more, and can only be stricter. It asks in
 this order:
 
-1. Is the record closed for everybody? It is another patient's, or its file is frozen or objected to.
+1. Is the record blocked for everybody? It is another patient's, or its chart is frozen or objected to.
 2. Do the patient's rules permit it, with all its categories, days, labels, wholes and parts?
-3. Do the exclusions in the same person's other files permit it (docs/adr/0079)?
+3. Do the exclusions in the same person's other charts permit it (docs/adr/0079)?
 """
 
 import dataclasses
@@ -57,16 +57,16 @@ FROZEN = "file.frozen"
 DAMAGED = "record.damaged"
 IN_DOUBT = "record.in_doubt"
 SILENT = frozenset({DENIED, MISFILED})
-"""The refusals that an answer need not mention. After any other, it is incomplete."""
+"""The refusals that a response need not mention. After any other, it is incomplete."""
 _COPYING = ("share", "read")
 _DAMAGE = (RowDamagedError, DataKeyDamagedError)
 
 _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
-"""Tells whether an exclusion would apply to a record with these facts, if it were in the file that its entry names."""
+"""Tells whether an exclusion would apply to a record with these facts, in the chart that its entry names."""
 
 
 def words_for(code: str) -> str:
-    """Explain a refusal of ``RecordClearance`` to the person or member who has asked."""
+    """Return the message for a refusal code of ``RecordReleasePolicy``."""
     if code == DAMAGED:
         return "the custodian has lost data that it needs to decide about this record; ask that hospital"
     return refusal_of(code).words
@@ -74,11 +74,11 @@ def words_for(code: str) -> str:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class RecordClearance:
-    """All that a holder knows about one record. Its methods do no I/O, and return the code of a refusal, or nothing.
+    """Decides who may get one record. Its methods do no I/O, and return a refusal code or an empty string.
 
     Attributes:
         closed: the code of the reason why nobody gets it.
-        objected_ms: when the patient has objected to the file, which she has claimed. Only her later choices open it.
+        objected_ms: when the patient has objected to the chart, which she has claimed. Only her later choices open it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
     """
@@ -165,7 +165,7 @@ class RecordClearance:
         return self._in_other_files(state, partial(self._excludes_reader, state, *about, False))
 
     def as_sensitive(self) -> "RecordClearance":
-        """Return the clearance that the record would have with a sensitive label."""
+        """Return the policy that the record would have with a sensitive label."""
         return dataclasses.replace(self, is_sensitive=True)
 
     def _is_permit_objected(self, state: StateReader, permit: AccessEntry, time_s: int) -> bool:
@@ -192,11 +192,11 @@ class RecordClearance:
         return not decide_at_holder(state, later, asked, self.known, decide(later, asked)).is_permitted
 
     def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
-        """Return the code of a denial. It is no silent one if the record only may belong to a lost, excluded one."""
+        """Return a denial's code. It is not silent if the record merely might belong to a lost, excluded one."""
         return DAMAGED if self.known.doubtful and permits(self.known.without_doubts()) else DENIED
 
     def _in_other_files(self, state: StateReader, is_excluded: _IsExcluded) -> str:
-        """Decide as if the record were in each other file.
+        """Decide as if the record were in each other chart.
 
         This member cannot read the topics in their rules. So each topic counts for each sensitive record.
         """
@@ -249,7 +249,7 @@ def _is_excluded(
 
 
 class _FileFacts(NamedTuple):
-    """Whether any member has frozen a file, when its patient has objected to it, and the person's other files."""
+    """Whether any member has frozen a chart, when its patient has objected, and the person's other charts."""
 
     has_freeze: bool
     objected_ms: int | None
@@ -261,11 +261,12 @@ _OPEN_FILE = _FileFacts(False, None, "open", PersonsFiles())
 
 
 class Clearance:
-    """Gathers what this member knows for the decision.
+    """Builds each record's ``RecordReleasePolicy`` from what this member knows.
 
     Attributes:
-        permit_checks: refusals that need more than ``RecordClearance`` has, such as a guardian's limits. Each raises
-            ``WithheldError``. The gatekeeper awaits them for each permit.
+        permit_checks: refusals that need more than ``RecordReleasePolicy`` has, such as a guardian's limits. Each
+        raises
+            ``WithheldError``. ``KeyReleaseService`` awaits them for each permit.
     """
 
     def __init__(
@@ -276,7 +277,7 @@ class Clearance:
         files: OtherFiles,
         protections: Protections,
     ) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._context = context
         self._data_keys = data_keys
         self._numbers, self._objections = PatientNumbers(data_keys), Objections(data_keys)
@@ -286,28 +287,28 @@ class Clearance:
         self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
 
     def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordClearance]:
-        """Return a function that blocks on the disk, and takes a record with what ``Knowledge`` knows of it.
+        """Return a function that blocks on the disk, and takes a record with its off-ledger facts.
 
-        It reads each file's facts once, so use it for one request only.
+        It reads each chart's facts once, so use it for one request only.
         """
         return partial(self._of_record, cache(self._of_file))
 
     def is_restricted(self, patient: bytes) -> bool:
-        """Tell whether a file's records may be refused for a reason that an answer must mention. This blocks."""
+        """Tell whether a chart's records may be refused for a reason that a response must mention. This blocks."""
         try:
             return self._of_file(patient) != _OPEN_FILE
         except _DAMAGE:
             return True
 
     def why_file_closed(self, patient: bytes) -> str:
-        """Return the code of a freeze or of damage that closes all of this member's records of a file. This blocks."""
+        """Return the code of a freeze or of damage that blocks this member's part of a chart. Reads the disk."""
         try:
             return FROZEN if self._of_file(patient).has_freeze and self.closures.is_frozen(patient) else ""
         except _DAMAGE:
             return DAMAGED
 
     def is_frozen(self, record: bytes, entry: RecordEntry) -> bool:
-        """Tell whether a record is in a frozen file, and has not left it for the right patient's. This blocks."""
+        """Tell whether a record is in a frozen chart, and has not left it for the right patient's. This blocks."""
         return self.closures.is_frozen(entry.patient, entry.custodian) and not self.closures.is_misfiled(record)
 
     def _of_file(self, patient: bytes) -> _FileFacts:
@@ -331,7 +332,7 @@ class Clearance:
             file = of_file(entry.patient)
             closed = self._why_closed(record, entry, file)
         except _DAMAGE as error:
-            log.error("record %s stays closed, because its restrictions cannot be read: %s", record.hex(), error)
+            log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
             file, closed = _OPEN_FILE, DAMAGED
         known = known or replace(load_known(state, record, entry), marks=marks_in(entry.tags))
         return RecordClearance(
@@ -353,7 +354,7 @@ class Clearance:
         return OBJECTED if file.objected_ms is not None and is_unclaimed(self._context.state, entry.patient) else ""
 
     def _has_moved(self, record: bytes) -> bool:
-        """Tell whether a version has left with a number. Releases before 0.7.0 stored no closure for that."""
+        """Tell whether a version has moved with an MRN. Releases before 0.7.0 stored no hold for that."""
         versions = load_versions(self._context.state, record)
         move = self._numbers.record_move(versions[0]) if len(versions) > 1 else None
         if move is None or not move.result or move.version not in versions:

@@ -1,4 +1,4 @@
-"""Finds records that this member should hold and cannot open, before a reader needs them.
+"""Finds records that this member should hold and cannot decrypt, before a reader needs them.
 
 Each minute the node checks its newest records and the next ones in the order of their ids, which is a random order. It
 chooses them from the ledger, because an outdated store does not know what it lacks.
@@ -45,7 +45,7 @@ _ROUND_STEP = int((1 << 8 * _CURSOR_BYTES) * EVERY_S / (PASS_DAYS * 86_400)) + 1
 _LOOK_BACK = 10_000
 """At a start, the newest records are looked for in this many blocks and transactions."""
 ROUND = b""
-"""The key of a round. All other keys are records."""
+"""The job for one round of checks. All other jobs are record ids."""
 
 
 class Sampling(Follower[bytes]):
@@ -53,7 +53,7 @@ class Sampling(Follower[bytes]):
 
     Attributes:
         missing: the records that are missing or damaged, except those that the operator has listed as lost.
-        closed_in_doubt: the patients of whom more records are closed, because a lost one is excluded.
+        closed_in_doubt: the patients of whom more records are blocked, because a lost one is excluded.
     """
 
     name = "sampling"
@@ -74,7 +74,7 @@ class Sampling(Follower[bytes]):
         self._lost, self._listed = read_records(self._lost_file), read_records(self._missing_file)
         self._list_lock = threading.Lock()
         self.missing = dict.fromkeys(self._listed - self._lost)
-        # Large records that are here with their full length, and do not open. Rounds do not read them again.
+        # Large records that are here with their full length, and do not decrypt. Rounds do not read them again.
         self._damaged: set[bytes] = set()
         self._newest: deque[bytes] = deque(maxlen=NEWEST)
         self._has_looked_back = False
@@ -99,13 +99,13 @@ class Sampling(Follower[bytes]):
 
     @override
     def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
-        """Note this member's new records for the next round."""
+        """Remember this member's new records for the next round."""
         self._newest.extend(self._own_records(block.transactions))
         return ()
 
     @override
     async def keys_due(self) -> Iterable[bytes]:
-        """Return a round."""
+        """Return the only periodic job: one integrity check of sampled records."""
         return (ROUND,)
 
     @override
@@ -192,7 +192,7 @@ class Sampling(Follower[bytes]):
             missing.pop(record, None)
 
     def _opens(self, record: bytes) -> bool:
-        """Open a small record. Of a large one, check key and length, unless it was found damaged before."""
+        """Decrypt a small record. Of a large one, check key and length, unless it was found damaged before."""
         entry = RECORDS.get(self._context.state, record)
         assert entry is not None, "the caller has found the record"
         try:

@@ -1,4 +1,4 @@
-"""Lists a patient's records with their types and dates, so that a search opens only what it returns.
+"""Lists a patient's records with their types and dates, so that a search decrypts only what it returns.
 
 The store has the lists as pages (docs/spec/store.md, The index for searches). They only save time: whatever is missing
 or damaged in them is read again from the ledger and from the records.
@@ -49,7 +49,7 @@ PAGE_LINES = 256
 UNSAVED_MAX = 32
 """The pages are written when they lack so many records. Each backup copies every page that was written again."""
 OPENED_BYTES_MAX = 4 << 20
-"""Larger records are only opened when a search needs them."""
+"""Larger records are only decrypted when a search needs them."""
 OPENED_PER_TURN = 50
 PAUSE_S = 0.01
 _DATES_CHARACTERS_MAX = 512
@@ -61,13 +61,13 @@ _WRITING = Lock()
 
 
 class Line(msgspec.Struct, kw_only=True, array_like=True, gc=False):
-    """What never changes about a record.
+    """The immutable facts of one record that searches use.
 
     Attributes:
         name: its id as text, by which records of the same position are sorted.
         years: the moments within its years on the ledger.
-        days: those within its days; None until its pointer is opened.
-        facts: None until its content is opened.
+        days: those within its days; None until its pointer is decrypted.
+        facts: None until its content is decrypted.
     """
 
     record: bytes
@@ -81,12 +81,12 @@ class Line(msgspec.Struct, kw_only=True, array_like=True, gc=False):
 
     @property
     def filed(self) -> Span:
-        """The moments under which it is filed, as exactly as they are known."""
+        """The record's clinical time range, as exactly as it is known."""
         return self.days or self.years
 
 
 class _Page(msgspec.Struct, array_like=True):
-    """Lines in the order of the ledger, the release that has made them, and the record before the first one."""
+    """Entries in the order of the ledger, the release that has made them, and the record before the first one."""
 
     release: str
     after: bytes | None
@@ -98,7 +98,7 @@ _decode_page = msgspec.msgpack.Decoder(_Page).decode
 
 @dataclass(slots=True)
 class _File:
-    """A patient's lines. ``stored`` has the size of each page, and ``tried`` counts the lines that were completed."""
+    """A patient's entries. ``stored`` has the size of each page, and ``tried`` counts the completed entries."""
 
     lines: list[Line] = field(default_factory=list)
     stored: list[tuple[int, int]] = field(default_factory=list)
@@ -135,7 +135,7 @@ def request_indexing(data_keys: DataKeys) -> None:
 
 
 class SearchIndex(Follower[bytes]):
-    """The lines of the patients of whom this member has records. Methods that are not ``async`` block on the disk."""
+    """Indexes the charts in which this member has records. Methods that are not ``async`` block on the disk."""
 
     name = "search_index"
     gather_s = 2.0
@@ -158,7 +158,7 @@ class SearchIndex(Follower[bytes]):
         return self._file_of(patient).lines
 
     def read_days(self, line: Line) -> None:
-        """Give a line its days."""
+        """Fill in an entry's days."""
         entry, days = self._entry(line.record), line.years
         # Without the key of a predecessor, the years on the ledger are all that is known.
         with suppress(SealError):
@@ -167,10 +167,10 @@ class SearchIndex(Follower[bytes]):
         line.days = days
 
     def read_facts(self, line: Line) -> SearchFacts:
-        """Give a line its facts, and return them.
+        """Fill in an entry's facts, and return them.
 
         Raises:
-            BlobError, SealError, VaultError: the record does not open.
+            BlobError, SealError, VaultError: the record cannot be decrypted.
         """
         line.facts = facts = line.facts or self._held.just_filed.take(line.record) or self._opened(line)
         return facts
@@ -179,7 +179,7 @@ class SearchIndex(Follower[bytes]):
         pieces = self._held.content(line.record, self._entry(line.record))
         first = next(filter(None, pieces), b"")
         try:
-            # A search does not look into PDFs, so their other pieces are not needed.
+            # A search does not look into PDFs, so their other chunks are not needed.
             resource = None if first.startswith(PDF) else resource_in_pieces(joined([first], pieces))
         except FhirError:
             return AMBIGUOUS
@@ -235,7 +235,7 @@ class SearchIndex(Follower[bytes]):
                 file.lines += page.lines
                 file.stored.append(_size(page.lines))
         except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError) as error:
-            log.warning("a patient's index for searches is built again: %s", error)
+            log.warning("a patient's search index is being rebuilt: %s", error)
         except VaultError as error:
             log.debug("a patient's records are listed from the ledger: %s", error)  # The node's status names the disk.
         return file
@@ -249,7 +249,7 @@ class SearchIndex(Follower[bytes]):
 
     @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
-        """Yield the patients for whom this member has filed records."""
+        """Yield the patients for whom this member has ingested records."""
         for each in calls_of(block.transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
             if each.body.payer == self._context.member:
                 yield each.arguments.patient
@@ -261,7 +261,7 @@ class SearchIndex(Follower[bytes]):
 
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
-        """Complete and store the lines of these patients."""
+        """Complete and store the entries of these patients."""
         origin, is_pass = self._origin(), _EVERYBODY in keys
         for patient in await in_thread(self._own_patients, reads_only=True) if is_pass else keys:
             file = await in_thread(self._file_of, patient, reads_only=True)
@@ -285,7 +285,7 @@ class SearchIndex(Follower[bytes]):
         ]
 
     def _advance(self, patient: bytes, file: _File) -> bool:
-        """Open some of a patient's records, and write the pages after the last one. Return whether more are left."""
+        """Index some of a patient's records, and write the pages after the last one. Return whether more are left."""
         lines, names = file.lines, self._own_names()
         if len(lines) - file.tried < UNSAVED_MAX:
             return False
@@ -302,7 +302,7 @@ class SearchIndex(Follower[bytes]):
         return False
 
     def _complete(self, line: Line) -> bool:
-        """Give a line its days and its facts. Return whether that has needed the record's content."""
+        """Fill in an entry's days and facts. Return whether that has needed the record's content."""
         if self._is_erased(line):
             return False
         line.facts = line.facts or self._held.just_filed.take(line.record)
@@ -315,7 +315,7 @@ class SearchIndex(Follower[bytes]):
         except VaultUnreachableError:
             raise
         except (BlobError, SealError, VaultError) as error:
-            # A search tries again, and tells its reader. ``sampling`` tells the operator.
+            # A search tries again, and tells its reader. The scrubber tells the operator.
             log.debug("record %s is not indexed: %s", line.record.hex(), error)
         return True
 

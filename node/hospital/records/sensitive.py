@@ -1,4 +1,4 @@
-"""Finds the records that an exclusion of a topic would shut, so that a patient sees them before they decide."""
+"""Finds the records that an exclusion of a topic would cover, so that a patient sees them before they decide."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -30,7 +30,7 @@ def find_topics(
     denials: Mapping[str, Provision],
     known: Callable[[bytes], RecordFacts | None],
 ) -> dict[bytes, list[str]]:
-    """Return, for each sensitive record, the topics whose exclusion would shut it. This blocks on the disk.
+    """Return, for each sensitive record, the topics whose exclusion would cover it. This blocks on the disk.
 
     ``denials`` has the exclusion of each label, and ``known`` returns what this member knows of a record.
     """

@@ -42,7 +42,7 @@ class StoreMigration(Follower[str]):
     name = "store_migration"
 
     def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeys) -> None:
-        """Look at nothing yet."""
+        """Prepare the migration without reading the disk."""
         super().__init__(context)
         self._migration = Migration(data_keys.store, vault)
         self._moved = 0
@@ -50,7 +50,7 @@ class StoreMigration(Follower[str]):
 
     @override
     async def keys_due(self) -> Iterable[str]:
-        """Return the one key. The files that are left are the progress."""
+        """Return the only job. The files that are left are the progress."""
         return ("files",)
 
     @override
@@ -107,12 +107,12 @@ class StaleKeys(Follower[bytes]):
 
     @override
     async def keys_due(self) -> Iterable[bytes]:
-        """Return a round. All other keys are records."""
+        """Return the job for one round of checks. All other jobs are record ids."""
         return (_ROUND,)
 
     @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
-        """Check these records. A round checks what has happened since the height that the store has noted."""
+        """Check these records. A round checks what has happened since the height that the store has recorded."""
         store, ledger = self._data_keys.store, self._context.ledger
         height, records = ledger.head.height, [key for key in self.pending if key != _ROUND]
         await self._check_all(records)
@@ -152,7 +152,7 @@ class StaleKeys(Follower[bytes]):
             if entry is None or not own or not self._data_keys.has(record):
                 continue
             if all(each.destroyed_ms is not None for each in own):
-                log.warning("%s holds a key again that it had destroyed, of record %s", member, record.hex())
+                log.warning("%s has a previously destroyed key again, for record %s", member, record.hex())
                 erase_search_index(self._data_keys, entry.patient)
                 destroy(self._vault, self._data_keys, record)
             elif not acts_for(member, entry.custodian, state):

@@ -1,9 +1,9 @@
 """Accepts new records: encrypts them while they arrive, stores them, and submits their registration.
 
-The node stores key, ciphertext and call in one transaction, before it submits the call. From then on ``registrations``
-keeps the record until the ledger has decided.
+The node stores key, ciphertext and signed transaction atomically, before it submits the transaction. From then on
+``registrations`` keeps the record until the ledger has decided.
 
-The last section notes which records were withdrawn as entered in error.
+The last section stores which records were withdrawn as entered in error.
 """
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Sequence
@@ -53,7 +53,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import records_at_once
 from node.ledger.contracts.record_state import days_within, load_kinds
 
-# --- Deposits ---------------------------------------------------------------------------------------------------------
+# --- Uploads ----------------------------------------------------------------------------------------------------------
 
 
 WRITE_BYTES = 1 << 20
@@ -137,7 +137,7 @@ class PlannedRecord:
 
 @dataclass(frozen=True, slots=True)
 class RecordGroup:
-    """New records of one patient that one call will register. The ledger accepts all of them or none."""
+    """New records of one patient that one transaction will register. The ledger accepts all of them or none."""
 
     patient: bytes
     salt: bytes
@@ -145,7 +145,7 @@ class RecordGroup:
 
 
 class Deposits:
-    """Accepts records.
+    """Encrypts and stores new records, and submits their registration.
 
     Attributes:
         registrations: keeps them until the ledger has decided.
@@ -171,7 +171,7 @@ class Deposits:
         return self.registrations.undecided()
 
     def about(self, record: bytes) -> About | None:
-        """Return how a pending record is filed; None unless it was submitted since this start."""
+        """Return a pending record's metadata; None unless it was submitted since this start."""
         return self._abouts.get(record)
 
     def transaction_of(self, record: bytes) -> bytes | None:
@@ -196,12 +196,12 @@ class Deposits:
     ) -> DepositedRecord:
         """Encrypt a content into the vault, and submit its registration. This needs little memory for any length.
 
-        ``decide`` gets the digest and the length of the whole content. It returns how to file it, or the result if
+        ``decide`` gets the digest and the length of the whole content. It returns its metadata, or the result if
         nothing is to be stored. ``remember`` gets the record's id before the record is stored. ``keep`` gets it in the
         store's transaction. ``gather`` waits briefly for other records, so that small ones share a sync and a block.
 
         Raises:
-            DepositError: the content is empty, or the node rejects the call.
+            DepositError: the content is empty, or the node rejects the transaction.
             LabelError: a sensitivity is unknown.
             LabelKeyError: the record needs labels, and no member can provide their key now.
             VaultFullError: no space is left.
@@ -265,10 +265,10 @@ class Deposits:
             raise DepositError(rejection.code, rejection.detail)
 
     async def plan(self, patient: bytes, abouts: Sequence[About]) -> list[RecordGroup]:
-        """Decide which new records of a patient one call registers together, and give them their ids.
+        """Decide which new records of a patient one transaction registers together, and give them their ids.
 
         Raises:
-            LabelError, LabelKeyError: as for ``take``.
+            LabelError, LabelKeyError: as for ``upload``.
         """
         tags = [await self._labels.for_record(patient, about.sensitivities) for about in abouts]
         return await in_thread(self._plan, patient, abouts, tags)
@@ -299,12 +299,13 @@ class Deposits:
         contents: Sequence[bytes],
         keep: Callable[[], None],
     ) -> list[DepositedRecord]:
-        """Encrypt the contents of planned records into the vault, and submit one call that registers all of them.
+        """Encrypt the contents of planned records into the vault, and submit one transaction that registers them.
 
-        ``keep`` stores their facts in the same transaction. So they are found if they are sent again after a crash.
+        ``keep`` stores their facts in the same store transaction. So they are found if they are sent again after a
+        crash.
 
         Raises:
-            DepositError, VaultFullError: as for ``take``. Then none of the records is stored.
+            DepositError, VaultFullError: as for ``upload``. Then none of the records is stored.
         """
         with ExitStack() as files:
             stated = zip(group.planned, abouts, contents, strict=True)
@@ -339,7 +340,7 @@ class Deposits:
     def _registration(
         self, about: About, tags: tuple[bytes, ...], commitment: bytes, pointer: bytes
     ) -> RegisterRecord | RegisterRecordOfKinds | RegisterRecords | AmendRecord | AmendRecordOfKinds:
-        """Return the call that registers a record, in the form of the network's protocol version."""
+        """Return the payload that registers a record, in the form of the network's protocol version."""
         state = self._ledger.state
         before = RECORDS.get(state, about.amends) if about.amends else None
         if before is not None:
@@ -409,7 +410,7 @@ class Deposits:
                 waiting.clear()
         waiting += sealer.finish()
         if sealer.size_bytes < WRITE_BYTES // 2:
-            file.write(bytes(waiting))  # The writer keeps less than a piece in memory.
+            file.write(bytes(waiting))  # The writer keeps less than a chunk in memory.
         else:
             await in_thread(file.write, bytes(waiting))
 
@@ -441,7 +442,7 @@ def _spanning(before: tuple[int, int], about: About) -> tuple[int, int]:
     return first, about.days[1] if before[1] == DAY_MAX else max(before[1], about.days[1])
 
 
-# --- Several records in one call --------------------------------------------------------------------------------------
+# --- Several records in one transaction -------------------------------------------------------------------------------
 
 
 SALT_BYTES = 32
@@ -452,7 +453,7 @@ _CALL_BYTES = 80
 def _grouped(
     patient: bytes, service_key: bytes, stated: Sequence[tuple[Kinds, tuple[bytes, ...]]], count_max: int
 ) -> list[RecordGroup]:
-    """Group new records of a patient by the calls that will register them, in their order."""
+    """Group new records of a patient by the transactions that will register them, in their order."""
     groups = []
     for places in _fitting([_record_bytes(*each) for each in stated], count_max):
         salt = random(SALT_BYTES)
@@ -463,12 +464,12 @@ def _grouped(
 
 
 def _record_bytes(kinds: Kinds, tags: tuple[bytes, ...]) -> int:
-    """Return the maximum size of one record in a call."""
+    """Return the maximum size of one record in a transaction."""
     return len(encode(NewRecord(kinds, tags, bytes(32), bytes(POINTER_BYTES_MAX))))
 
 
 def _fitting(sizes_bytes: Sequence[int], count_max: int) -> Iterator[range]:
-    """Yield the places of records that fit into one call, in their order."""
+    """Yield the places of records that fit into one transaction, in their order."""
     first, used_bytes = 0, _CALL_BYTES
     for place, size_bytes in enumerate(sizes_bytes):
         if place > first and (used_bytes + size_bytes > ARGUMENTS_BYTES_MAX or place - first == count_max):
@@ -480,7 +481,7 @@ def _fitting(sizes_bytes: Sequence[int], count_max: int) -> Iterator[range]:
 
 
 # --- Records entered in error -----------------------------------------------------------------------------------------
-# The ledger does not show which corrections withdraw a record as entered in error, so the node stores a note of them.
+# The ledger does not show which corrections withdraw a record as entered in error, so the node marks them.
 
 
 _WITHDRAWS = b"withdraws "
@@ -507,13 +508,13 @@ def is_withdrawal(data_keys: DataKeys, record: bytes, corrected: bytes) -> bool:
 
 
 def copy_withdrawal(data_keys: DataKeys, old: bytes, new: bytes, to: DataKeys | None = None) -> None:
-    """Copy the note about a correction to its new id, or ``to`` the store of a successor."""
+    """Copy a correction's withdrawal mark to its new id, or ``to`` the store of a successor."""
     if noted := data_keys.find_known(_WITHDRAWS + old):
         (to or data_keys).keep_known(_WITHDRAWS + new, noted)
 
 
 def adopt_withdrawal(own: DataKeys, old: DataKeys, versions: tuple[bytes, ...], record: bytes) -> None:
-    """Take over a predecessor's note that one of a record's ``versions`` withdraws the one before."""
+    """Copy a predecessor's mark that one of a record's ``versions`` withdraws the one before."""
     place = versions.index(record)
     if place and is_withdrawal(old, record, versions[place - 1]):
         _note_correction(own, record, versions[place - 1], withdraws=True)

@@ -1,0 +1,325 @@
+"""The reader's side of a read: fetches ciphertext and wrapped data keys from a record's holders."""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Protocol, TypeVar
+
+import trio
+from msgspec.structs import replace as replace_fields
+
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.study import EXPORT_SINCE
+from node.hospital.member.batching import Batcher, all_at_once
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import Chunk, PeerRefusal, PeerUnreachableError, WithheldError
+from node.hospital.member.peer_service import PeerService
+from node.hospital.records.access import Gatekeeper, view_only_error
+from node.hospital.records.read_messages import (
+    ANNOUNCE_GROUP_SERVICE,
+    ANNOUNCE_SERVICE,
+    CONTENT_SERVICE,
+    GROUP_MAX,
+    GROUP_SERVICE,
+    GROUPED_READS_MAX,
+    KEY_SERVICE,
+    KEYS_SERVICE,
+    AnnouncedRead,
+    ContentRequest,
+    KeyRequest,
+    KeysRequest,
+    ReleasedKey,
+    ReleasedKeys,
+)
+from node.hospital.vault.errors import VaultUnreachableError
+from node.ledger.contracts.access import releasing_members
+from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, acts_for, present_name
+from node.ledger.contracts.protocol import version_in_force
+
+T = TypeVar("T")
+log = logging.getLogger("caretrace.custody")
+R = TypeVar("R", KeyRequest, KeysRequest, ContentRequest)
+
+GROUPS_AT_ONCE = 2
+GROUP_WAIT_S = 0.5
+"""A group waits this long for earlier ones, which may be held up by a slow object store."""
+
+
+CHUNK_ATTEMPTS = 3
+CHUNK_PAUSE_S = 0.5
+
+_ASK_ANOTHER = frozenset({"record.not_held", "record.damaged", "vault.unreachable"})
+
+
+class _ServedRead(Protocol):
+    @property
+    def height(self) -> int:
+        """The height at which the read was served."""
+
+
+S = TypeVar("S", bound=_ServedRead)
+
+
+class CustodianUnreachableError(Exception):
+    """The custodian's node does not answer. It can be asked again while the permit is valid.
+
+    Attributes:
+        since_ms: when it stopped answering, in milliseconds since 1970.
+    """
+
+    code = "custodian.unreachable"
+
+    def __init__(self, custodian: str, since_ms: int, detail: str) -> None:
+        """Give the custodian, the time and the reason."""
+        super().__init__(f"{custodian} does not answer: {detail}")
+        self.custodian = custodian
+        self.since_ms = since_ms
+
+
+_KeysAnswer = ReleasedKeys | PeerRefusal | CustodianUnreachableError
+
+
+class Reader:
+    """Fetches ciphertext and keys for this member's readers from the custodian, which may be this member itself."""
+
+    def __init__(self, context: MemberContext, own: Gatekeeper) -> None:
+        """Ask ``own`` for records that this member keeps itself, and other members for the rest."""
+        self._context = context
+        self._own = own
+        self._silent_since_ms: dict[str, int] = {}
+        self._groups = Batcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
+
+    async def announce(self, custodian: str, envelope: bytes, *, is_group: bool = False) -> None:
+        """Show a custodian a signed request, so that it can serve early. The caller then fetches the keys as usual.
+
+        Submit a single request afterwards, because it can share a block with its serving. Submit a group before.
+        """
+        context, service = self._context, ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
+        announced = AnnouncedRead(envelope, context.ledger.head.height)
+        member = present_name(custodian, context.state)
+        if member == context.member:
+            with trio.move_on_after(service.timeout_s):
+                await self._own.serve_with_request(member, announced)
+        elif member not in self._silent_since_ms:
+            await service.ask(context.peers, member, announced)
+
+    async def fetch_key(self, access_id: bytes, *, builds_view: bool = False) -> ReleasedKey:
+        """Return the record's key, wrapped for the reader of an access.
+
+        Custodians of 0.5.0 give a study the key. It is passed on only to a client that ``builds_view`` itself.
+
+        Attack: a custodian sends a key without recording the read on the ledger, as a favour. The node logs this, and
+        does not pass the key on.
+
+        Raises:
+            WithheldError: there is no such permit here, or the custodian refuses, or has not recorded the read.
+            CustodianUnreachableError: the custodian does not answer.
+        """
+        access, members = self._permit(access_id)
+        if not builds_view:
+            self._refuse_study(access)
+        request = KeyRequest(access_id, access.height)
+        return await self._from_any(members, lambda member: self._key(member, request))
+
+    def _refuse_study(self, access: AccessEntry) -> None:
+        # From that version on, no custodian runs 0.5.0, and each decides itself which study gets names.
+        if access.study is not None and version_in_force(self._context.state) < EXPORT_SINCE:
+            raise view_only_error()
+
+    async def fetch_served(
+        self,
+        access_id: bytes,
+        service: PeerService[KeyRequest, S | PeerRefusal],
+        own: Callable[[str, KeyRequest], Awaitable[S]],
+    ) -> S:
+        """Return what a holder releases in place of a key, as ``fetch_key`` does. ``own`` is this member's answer."""
+        access, members = self._permit(access_id)
+        request = KeyRequest(access_id, access.height)
+
+        async def ask(member: str) -> S:
+            if member == self._context.member:
+                return await own(member, request)
+            try:
+                answer = await service.request(self._context.peers, member, request)
+            except (PeerUnreachableError, DecodeError) as error:
+                raise self._unreachable(member, str(error)) from None
+            if isinstance(answer, PeerRefusal):
+                raise WithheldError(answer.code, answer.detail)
+            await self._require_trace(member, answer.height, access_id)
+            return answer
+
+        return await self._from_any(members, ask)
+
+    async def _key(self, custodian: str, request: KeyRequest) -> ReleasedKey:
+        if custodian == self._context.member:
+            return await self._own.key(self._context.member, request)
+        answer = await self._ask(custodian, KEY_SERVICE, request, attempts=1)
+        if isinstance(answer, PeerRefusal):
+            raise WithheldError(answer.code, answer.detail)
+        await self._require_trace(custodian, answer.height, request.access)
+        return answer
+
+    async def _require_trace(self, custodian: str, height: int, access: bytes) -> None:
+        await self._require_block(custodian, height, access)
+        if self._permit(access)[0].served_height != height:
+            raise self._without_trace(custodian, access)
+
+    async def _require_block(self, custodian: str, height: int, access: bytes) -> None:
+        """Wait for the block in which a custodian has served something."""
+        if not await self._context.catch_up(height):
+            # This node may be behind: the trace may be in a block that it does not have yet.
+            log.warning("%s offers the key of access %s for a block not yet received", custodian, access.hex())
+            detail = f"{custodian} served it in block {height}, which this node does not have yet; ask again"
+            raise WithheldError(VaultUnreachableError.code, detail)
+
+    def _without_trace(self, custodian: str, access: bytes) -> WithheldError:
+        log.error("%s offers the key of access %s, but the ledger has no such read", custodian, access.hex())
+        return WithheldError("custodian.no_trace", f"{custodian} offers a key for a read that is not on the ledger")
+
+    async def fetch_keys(self, accesses: Sequence[bytes], *, with_contents: bool) -> list[ReleasedKeys]:
+        """Return the keys of several records, wrapped for their reader, as one response from each holder.
+
+        With ``with_contents``, a response also has the ciphertexts that fit into it. ``fetch_chunk`` fetches the
+        others.
+
+        Raises:
+            WithheldError, CustodianUnreachableError: as for ``fetch_key``.
+        """
+        held_by: dict[tuple[str, ...], list[bytes]] = {}
+        height = 0
+        for access_id in accesses:
+            access, members = self._permit(access_id)
+            self._refuse_study(access)
+            held_by.setdefault(members, []).append(access_id)
+            height = max(height, access.height)
+        answers = []
+        for members, part in held_by.items():
+            answers += await self._keys_of(members, KeysRequest(tuple(part), height, with_contents))
+        return answers
+
+    def is_receiving(self, accesses: Iterable[bytes]) -> bool:
+        """Tell whether a response is arriving from a member that holds one of these permits' records."""
+        holders = {member for access in accesses for member in self._holders(access)}
+        return any(map(self._context.peers.is_answering, holders))
+
+    def _holders(self, access: bytes) -> tuple[str, ...]:
+        with suppress(WithheldError):  # ``fetch_keys`` reports it.
+            return self._permit(access)[1]
+        return ()
+
+    async def _keys_of(self, members: Sequence[str], request: KeysRequest) -> list[ReleasedKeys]:
+        """Ask one holder for keys, and other holders for the records that it has lost."""
+        asked: list[str] = []
+
+        async def ask(member: str) -> ReleasedKeys:
+            asked.append(member)
+            return await self._keys(member, request)
+
+        answer = await self._from_any(members, ask)
+        lost = tuple(each.access for each in answer.withheld if each.code in _ASK_ANOTHER)
+        others = [member for member in members if member not in asked]
+        if lost and others:
+            with suppress(WithheldError, CustodianUnreachableError):
+                found = await self._keys_of(others, replace_fields(request, accesses=lost))
+                withheld = tuple(each for each in answer.withheld if each.access not in lost)
+                return [replace_fields(answer, withheld=withheld), *found]
+        return [answer]
+
+    async def _keys(self, custodian: str, request: KeysRequest) -> ReleasedKeys:
+        if custodian == self._context.member:
+            return await self._own.keys(self._context.member, request)
+        if len(request.accesses) > GROUPED_READS_MAX:
+            answer = await self._ask_alone(custodian, request)
+        else:
+            answer = await self._groups.ask(custodian, request, partial(self._ask_together, custodian))
+        if isinstance(answer, CustodianUnreachableError):
+            raise answer
+        if isinstance(answer, PeerRefusal):
+            raise WithheldError(answer.code, answer.detail)
+        await self._require_block(custodian, answer.height, request.accesses[0])
+        for read in answer.reads:
+            if read.access not in request.accesses or self._permit(read.access)[0].served_height is None:
+                raise self._without_trace(custodian, read.access)
+        return answer
+
+    async def _ask_together(self, custodian: str, requests: Sequence[KeysRequest]) -> dict[KeysRequest, _KeysAnswer]:
+        answers: Sequence[_KeysAnswer] = ()
+        if len(requests) > 1:
+            answers = await GROUP_SERVICE.ask(self._context.peers, custodian, tuple(requests)) or ()
+        if len(answers) != len(requests):  # Release 0.5.0 does not take groups.
+            answers = await all_at_once([partial(self._ask_alone, custodian, each) for each in requests])
+        return dict(zip(requests, answers, strict=True))
+
+    async def _ask_alone(self, custodian: str, request: KeysRequest) -> _KeysAnswer:
+        try:
+            return await self._ask(custodian, KEYS_SERVICE, request, attempts=1)
+        except CustodianUnreachableError as error:
+            return error
+
+    async def fetch_chunk(self, access_id: bytes, offset: int) -> Chunk:
+        """Return up to 1 MiB of the ciphertext from an offset. Only the reader's wallet can check it.
+
+        Raises:
+            WithheldError: there is no such permit here, or the custodian refuses.
+            CustodianUnreachableError: the custodian does not answer, or its answer is malformed.
+        """
+        access, members = self._permit(access_id)
+        request = ContentRequest(access_id, access.height, offset)
+        return await self._from_any(members, lambda member: self._chunk(member, request))
+
+    async def _chunk(self, custodian: str, request: ContentRequest) -> Chunk:
+        if custodian == self._context.member:
+            return await self._own.content(self._context.member, request)
+        answer = await self._ask(custodian, CONTENT_SERVICE, request, CHUNK_ATTEMPTS)
+        if isinstance(answer, PeerRefusal):
+            raise WithheldError(answer.code, answer.detail)
+        left_bytes = max(0, answer.size_bytes - request.offset)
+        if len(answer.data) > left_bytes or (left_bytes and not answer.data):
+            raise self._unreachable(custodian, "it sent a chunk of the wrong length")
+        return answer
+
+    async def _from_any(self, members: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> T:
+        """Ask the custodian and then the other holders until one answers. Ask those that were silent before last."""
+        error: WithheldError | CustodianUnreachableError | None = None
+        for member in sorted(members, key=lambda member: member in self._silent_since_ms):
+            try:
+                return await ask(member)
+            except CustodianUnreachableError as silent:
+                error = silent
+            except WithheldError as withheld:
+                if withheld.code not in _ASK_ANOTHER:
+                    raise
+                error = error or withheld
+        assert error is not None, "a permitted record has a holder"
+        raise error
+
+    def _permit(self, access_id: bytes) -> tuple[AccessEntry, tuple[str, ...]]:
+        access = ACCESSES.get(self._context.state, access_id)
+        if access is None:
+            raise WithheldError("access.not_found", "the ledger of this node has no such permit")
+        if not acts_for(self._context.member, access.member, self._context.state):
+            member = present_name(access.member, self._context.state)
+            raise WithheldError("access.other_member", f"ask the node of {member}, the reader's member")
+        record = RECORDS.get(self._context.state, access.record)
+        assert record is not None, "a permit is for a registered record"
+        return access, releasing_members(self._context.state, access, record) or (record.custodian,)
+
+    async def _ask(self, custodian: str, service: PeerService[R, T], request: R, attempts: int) -> T:
+        for attempt in range(1, attempts + 1):
+            try:
+                answer = await service.request(self._context.peers, custodian, request)
+            except DecodeError as error:
+                raise self._unreachable(custodian, f"its response is malformed: {error}") from None
+            except PeerUnreachableError as error:
+                if attempt == attempts:
+                    raise self._unreachable(custodian, str(error)) from None
+                await trio.sleep(CHUNK_PAUSE_S)
+                continue
+            self._silent_since_ms.pop(custodian, None)
+            return answer
+        raise AssertionError("at least one attempt is made")
+
+    def _unreachable(self, custodian: str, detail: str) -> CustodianUnreachableError:
+        since_ms = self._silent_since_ms.setdefault(custodian, self._context.wall_ms())
+        return CustodianUnreachableError(custodian, since_ms, detail)

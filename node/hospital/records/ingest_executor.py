@@ -1,0 +1,395 @@
+"""Executes an ingest plan: stores new versions through ``uploads``, with their facts, links and labels."""
+
+import logging
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from msgspec.structs import replace as changed
+
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RegisterRecords
+from caretrace.protocol.refusals import refusal_of
+from node.formats.analysis.identity_keys import Facts, keyed, with_records
+from node.formats.analysis.search_fields import search_facts_of
+from node.formats.analysis.unsearchable import ALL_KINDS
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
+from node.hospital.member.custodian import why_refused
+from node.hospital.member.threads import in_thread
+from node.hospital.records.classification import UNRECOGNISED
+from node.hospital.records.filing_plan import (
+    ADDING,
+    CORRECTING,
+    PLANNED,
+    REPEATING,
+    FilingError,
+    Obstacle,
+    PatientFile,
+    Plan,
+    Step,
+    own_name,
+    with_topics,
+)
+from node.hospital.records.identity_index import VersionFacts
+from node.hospital.records.ingest_request import FilingParts, FilingResult, as_chunks
+from node.hospital.records.record_identity import merges_in
+from node.hospital.records.uploads import About, DepositedRecord, withdrawal_of
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.record_state import load_versions
+
+log = logging.getLogger("caretrace.custody")
+
+COMMIT_S = 20.0
+"""How long a correction waits until the ledger has the record that it corrects."""
+ALIASES_MAX = 4
+NAMES_MAX = 128
+
+Ids = dict[str, str]
+"""The records that were added, by their planned ids."""
+
+
+class Storing:
+    """Executes an ingest plan. The caller must hold the patient's lock."""
+
+    def __init__(self, parts: FilingParts) -> None:
+        """Store records for a node's member."""
+        self._parts = parts
+        self._known = parts.known
+        self._deposits = parts.deposits
+
+    async def carry_out(self, plan: Plan, streamed: DepositedRecord | None = None) -> list[FilingResult]:
+        """Store everything, and return the result of each step. ``streamed``: the only step's content is stored.
+
+        Raises:
+            FilingError: the ledger has not registered a record in time that is to be corrected.
+            DepositError, LabelError, LabelKeyError, VaultError: as for ``UploadService.upload``.
+        """
+        ids, made = Ids(), dict[int, DepositedRecord]()
+        if streamed and streamed.transaction:
+            made[0] = streamed
+            ids |= {step.record: IdKind.RECORD.id(streamed.record) for step in plan.steps if step.record[0] == PLANNED}
+        else:
+            made |= await self._add_new(plan, ids)
+            for place, step in enumerate(plan.steps):
+                if step.decision.answer in CORRECTING:
+                    made[place] = await self._take(plan, step, ids)
+        await self._link(plan, ids)
+        stricter = await self._tighten(plan, ids)
+        if any(step.decision.answer in REPEATING for step in plan.steps):
+            await in_thread(self._note_repeats, plan, ids)
+        size_bytes = streamed.size_bytes if streamed else 0
+        filed = [
+            self._filed(plan, step, ids, made.get(place), stricter, size_bytes) for place, step in enumerate(plan.steps)
+        ]
+        for step, each in zip(plan.steps, filed, strict=True):
+            await self._withdraw_moved(plan, step, each.deposited)
+        return filed
+
+    def foresee(self, plan: Plan) -> list[FilingResult]:
+        """Return the result of each step without storing anything."""
+        return [self._filed(plan, step, {}, None, {}, 0) for step in plan.steps]
+
+    async def prepare(self, plan: Plan, step: Step, ids: Mapping[str, str] | None = None) -> About:
+        """Return the metadata of a step's new version. A correction waits until the ledger has its record."""
+        if step.decision.answer in CORRECTING:
+            newest = await self.newest(plan.file, (ids or {}).get(step.record, step.record))
+            step.about = replace(step.about, amends=newest)
+        return step.about
+
+    async def remember(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
+        """Store the facts and the links of a step's new version, before the ledger can register it."""
+        await in_thread(self._keep, plan, step, version, ids)
+        await self._link_new(plan, step, ids, version)
+
+    async def _link_new(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
+        await self._link(
+            plan, ids | ({step.record: IdKind.RECORD.id(version)} if step.decision.answer in ADDING else {})
+        )
+
+    async def _link(self, plan: Plan, ids: Ids) -> None:
+        """Store which records are excluded together, as far as they have ids yet."""
+        parts = dict[bytes, list[bytes]]()
+        for link in [*plan.together]:
+            whole, part = (ids.get(each, each) for each in link)
+            if not whole.startswith(PLANNED) and not part.startswith(PLANNED):
+                parts.setdefault(IdKind.RECORD.parse(whole), []).append(IdKind.RECORD.parse(part))
+                plan.together.remove(link)
+        await self._parts.wholes.link(plan.file.patient, parts)
+
+    def _keep(self, plan: Plan, step: Step, version: bytes, ids: Mapping[str, str]) -> None:
+        """Store the facts of a step's new version. This blocks on the disk."""
+        first = IdKind.RECORD.id(version) if step.decision.answer in ADDING else ids.get(step.record, step.record)
+        lifted = frozenset(map(plan.file.digest, plan.topics[step.record].lifted))
+        lifted |= self._known.lifted_in(step.delivery.resource)
+        with self._known.data_keys.store.together():
+            self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
+        resource = step.delivery.resource
+        # Of other contents, ``resource`` may be only an outline, or a translation.
+        if resource and resource["resourceType"] in ALL_KINDS and step.delivery.content.startswith(b"{"):
+            self._parts.held.just_filed.put(version, search_facts_of(resource, ()))
+
+    def number_of(self, first: str, version: bytes) -> int:
+        """Return the position of a version, from 1. A pending version is the next one."""
+        state, raw = self._parts.ledger.state, IdKind.RECORD.parse(first)
+        versions = [*dict.fromkeys((*load_versions(state, raw), version))]
+        return versions.index(version) + 1
+
+    async def register_again(
+        self,
+        file: PatientFile,
+        record: str,
+        about: About,
+        *,
+        content_of: bytes | None = None,
+        known: VersionFacts | None = None,
+    ) -> tuple[DepositedRecord, bytes] | None:
+        """Correct a record with a stored content: by default its own. Return the new version and the one before it.
+
+        ``content_of`` is the version whose content and facts are used. ``known`` replaces those facts. If ``about``
+        withdraws the record, the content is marked as entered in error. Return None if the content is not this
+        member's, or the record is erased.
+        """
+        newest = await self.newest(file, record)
+        version = content_of or newest
+        entry, known = (
+            RECORDS.get(self._parts.ledger.state, version),
+            known or await in_thread(self._known.find, version),
+        )
+        if entry is None or known is None or known.facts is None or self._known.is_erased(newest):
+            return None
+        facts, content = known.facts, self._content(version)
+        if about.withdraws and not facts.withdrawn:
+            _, size_bytes = await in_thread(self._parts.held.place, version, entry)
+            whole = b"" if size_bytes > RESOURCE_BYTES_MAX else b"".join([piece async for piece in content])
+            content = aiter(as_chunks(await in_thread(withdrawal_of, whole)))
+            facts = changed(facts, content=f"withdrawn {facts.content}", withdrawn=True, corrects=True)
+        again = changed(known, first=record, facts=facts)
+        about = replace(about, amends=newest, withdraws=facts.withdrawn)
+        made = await self._deposits.take(content, about, remember=lambda new: in_thread(self._known.keep, new, again))
+        return made, newest
+
+    async def register_apart(self, version: bytes, known: VersionFacts, about: About, is_shut: bool) -> None:
+        """Register the content of a version as a new record, and wait for its commit.
+
+        If the old record is excluded (``is_shut``), the exclusion also covers the new one.
+
+        Raises:
+            FilingError: the ledger has refused it, or has not decided in time.
+        """
+        assert known.facts is not None, "the caller has compared its facts"
+        names = known.facts.names - {self._known.data_keys.digest(own_name(IdKind.RECORD.id(version)))}
+        apart = changed(known, facts=changed(known.facts, names=names))
+
+        async def remember(new: bytes) -> None:
+            await in_thread(self._known.keep_new, new, changed(apart, first=IdKind.RECORD.id(new)))
+            if is_shut:
+                await self._parts.wholes.link(known.patient, {IdKind.RECORD.parse(known.first): [new]})
+
+        made = await self._deposits.take(self._content(version), about, remember=remember)
+        await self._require_registered(made)
+
+    async def _content(self, version: bytes) -> AsyncIterator[bytes]:
+        entry = RECORDS.get(self._parts.ledger.state, version)
+        assert entry is not None, "the caller has found the record"
+        pieces = await in_thread(self._parts.held.content, version, entry)
+        while (piece := await in_thread(lambda: next(pieces, None))) is not None:
+            yield piece
+
+    async def _add_new(self, plan: Plan, ids: Ids) -> dict[int, DepositedRecord]:
+        """Register the new records, and add their ids to ``ids``. Return them by the positions of their steps."""
+        left = [(place, step) for place, step in enumerate(plan.steps) if step.decision.answer in ADDING]
+        made = dict[int, DepositedRecord]()
+        is_joint = version_in_force(self._parts.ledger.state) >= DECLARED[RegisterRecords].since
+        if not is_joint or (len(plan.steps) == 1 and not plan.steps[0].about.repeats):
+            for place, step in left:
+                made[place] = await self._take(plan, step, ids)
+                ids[step.record] = IdKind.RECORD.id(made[place].record)
+            return made
+        abouts = [self._deposits.completed(step.about) for _, step in left]
+        groups = await self._deposits.plan(plan.file.patient, abouts) if left else []
+        planned = [each.record for group in groups for each in group.planned]
+        ids |= {step.record: IdKind.RECORD.id(record) for (_, step), record in zip(left, planned, strict=True)}
+        await self._link(plan, ids)
+        for group in groups:
+            count = len(group.planned)
+            part, left, stated, abouts = left[:count], left[count:], abouts[:count], abouts[count:]
+            steps = [step for _, step in part]
+            contents = [with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
+            keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
+            deposited = await self._deposits.take_together(group, stated, contents, keep)
+            made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
+        return made
+
+    def _keep_all(self, plan: Plan, steps: Sequence[Step], ids: Ids, *versions: bytes) -> None:
+        """Store the facts of the steps' new versions, and the MRNs under which they arrived."""
+        for step, version in zip(steps, versions, strict=True):
+            self._keep(plan, step, version, ids)
+        self._parts.patient_numbers.keep_delivery(versions, plan.named_by)
+
+    async def _take(self, plan: Plan, step: Step, ids: Ids) -> DepositedRecord:
+        """Register one new version in a transaction of its own."""
+        about, content = await self.prepare(plan, step, ids), with_records(step.delivery.content, plan.links(step, ids))
+        made = await self._deposits.take(
+            as_chunks(content),
+            about,
+            remember=partial(self._link_new, plan, step, ids),
+            keep=partial(self._keep_all, plan, [step], ids),
+            gather=self._parts.turns.gather if len(plan.steps) == 1 else None,
+        )
+        await self._end_denials(about)
+        return made
+
+    async def _end_denials(self, about: About) -> None:
+        """Forget that a label was denied, once the source itself states it."""
+        if about.amends:
+            denied = self._parts.misfiled.denied
+            stated = {*about.categories, *about.sensitivities}
+            await in_thread(denied.keep, about.amends, {*await in_thread(denied.find, about.amends)} - stated)
+
+    async def _tighten(self, plan: Plan, ids: Ids) -> dict[str, tuple[DepositedRecord, bytes]]:
+        """Register stored contents again that lack a label or a category. Return the new versions by their records."""
+        stricter = dict[str, tuple[DepositedRecord, bytes]]()
+        written = {step.record for step in plan.steps if step.decision.answer in ADDING | CORRECTING}
+        others = plan.topics.keys() - written
+        for record, (about, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
+            if done := await self.register_again(plan.file, record, about, known=known):
+                await self._end_denials(replace(about, amends=done[1]))
+                stricter[record] = done
+        # The sender only waits for the transactions of its own entries.
+        for record in stricter.keys() - {ids.get(step.record, step.record) for step in plan.steps}:
+            if await self.newest(plan.file, record) != stricter[record][0].record:
+                log.error("the ledger has refused the labels that %s lacks; see: caretrace record review", record)
+        return stricter
+
+    def _missing(self, plan: Plan, records: Collection[str]) -> dict[str, tuple[About, VersionFacts]]:
+        """Return the new classification and the facts of each of these stored records that is not strict enough."""
+        copies = {step.record: step.about.categories for step in plan.steps if step.decision.answer == "same"}
+        found = {}
+        for record in records:
+            ids, versions, topics = plan.file.ids(record), plan.file.versions(record), plan.topics[record]
+            if ids[-1] not in versions:
+                continue  # Another member has made the newest version.
+            entry, before = RECORDS.get(self._parts.ledger.state, ids[-1]), plan.file.topics(record)
+            # A PDF that came alone gets the category of its letter. Other categories may have been chosen by hand.
+            categories = copies.get(record, ()) if entry and entry.category == UNRECOGNISED else ()
+            lifted = plan.file.lifted(record) - {*map(plan.file.digest, before.lifted - topics.lifted)}
+            known = changed(versions[ids[-1]], lifted=lifted | {*map(plan.file.digest, topics.lifted)})
+            if topics.all - before.all or {*categories} - {UNRECOGNISED}:
+                found[record] = with_topics(About(patient=plan.file.patient, categories=categories), topics.all), known
+            elif known != versions[ids[-1]]:
+                self._known.keep(ids[-1], known)
+        return found
+
+    def _note_repeats(self, plan: Plan, ids: Ids) -> None:
+        """Store the new names under which known versions came."""
+        for step in plan.steps:
+            if step.decision.answer not in REPEATING or step.delivery.unless_named:
+                continue
+            versions = [*plan.file.versions(ids.get(step.record, step.record)).items()]
+            if versions and step.decision.version < len(versions):
+                version, known = versions[step.decision.version]
+                facts = facts_with_names(known, keyed(step.delivery.facts, plan.file.digest))
+                # Its source confirms the correction. But the review must still find resources that were merged.
+                document = plan.file.document(ids.get(step.record, step.record)) if len(versions) > 1 else None
+                if facts and step.decision.answer == "same" and document and not merges_in(document):
+                    facts = changed(facts, arrival="delivery")
+                if facts != known.facts:
+                    self._known.keep(version, changed(known, facts=facts))
+
+    async def _withdraw_moved(self, plan: Plan, step: Step, added: DepositedRecord | None) -> None:
+        """Withdraw a record in the chart that it was moved from, also if an earlier request was interrupted."""
+        record = step.delivery.how.record
+        if not record or not added or step.decision.answer not in ("moved", "corrected", "same", "older"):
+            return
+        entry = RECORDS.get(self._parts.ledger.state, IdKind.RECORD.parse(record))
+        if entry and entry.patient != plan.file.patient:
+            file = await in_thread(PatientFile, self._known, entry.patient)
+            first = self._known.first_of(IdKind.RECORD.parse(record))
+            # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
+            await self._require_registered(added)
+            if done := await self.withdraw_misfiled(file, first, plan.file.patient):
+                await self._require_registered(done)
+
+    async def withdraw_misfiled(
+        self, file: PatientFile, record: str, right_patient: bytes | None
+    ) -> DepositedRecord | None:
+        """Block all versions of another patient's record, and withdraw it. Return the withdrawal, if it is new."""
+        document = await in_thread(file.document, record)
+        if document is None:
+            return None
+        versions, is_current = file.ids(record), not document.newest.withdrawn
+        await self._parts.closures.misfile(versions, len(versions) + is_current, right_patient)
+        about = About(patient=file.patient, categories=(), withdraws=True)
+        done = await self.register_again(file, record, about) if is_current else None
+        return done[0] if done else None
+
+    async def _require_registered(self, made: DepositedRecord) -> None:
+        """Wait until the ledger has a version.
+
+        Raises:
+            FilingError: the ledger has refused it, or has not decided in time.
+        """
+        ledger, commits = self._parts.ledger, self._parts.commits
+        refused = await why_refused(ledger, commits, made.transaction, COMMIT_S) if made.transaction else None
+        if RECORDS.get(ledger.state, made.record) is None:
+            code, detail = refused or ("tx.not_committed", "the record is not registered yet")
+            if code == "tx.not_committed":
+                raise FilingError(Obstacle.TIMED_OUT, code, detail)
+            raise FilingError(Obstacle.CONFLICT, code, detail, hint=refusal_of(code).hint)
+
+    async def newest(self, file: PatientFile, record: str) -> bytes:
+        """Return the newest version of a record, once the ledger has decided about all pending ones."""
+        state, first = self._parts.ledger.state, IdKind.RECORD.parse(record)
+        for version in file.ids(record):
+            transaction = self._deposits.transaction_of(version)
+            if transaction and not await self._parts.commits.wait_for(transaction, COMMIT_S):
+                break
+        else:
+            if RECORDS.get(state := self._parts.ledger.state, first):
+                return load_versions(state, first)[-1]
+        detail = "the record that this one corrects is not registered yet"
+        raise FilingError(Obstacle.TIMED_OUT, "tx.not_committed", detail)
+
+    def _filed(
+        self,
+        plan: Plan,
+        step: Step,
+        ids: Ids,
+        made: DepositedRecord | None,
+        stricter: Mapping[str, tuple[DepositedRecord, bytes]],
+        size_bytes: int,
+    ) -> FilingResult:
+        decision, first, amends = step.decision, ids.get(step.record, step.record), step.about.amends
+        size_bytes = size_bytes or len(step.delivery.content)
+        if made is None and first in stricter and decision.answer in REPEATING:
+            made, amends = stricter[first]
+        elif made is None and decision.answer != "ask" and first and not first.startswith(PLANNED):
+            versions = plan.file.ids(first) if decision.version < 0 else [*plan.file.versions(first)]
+            version = versions[decision.version] if versions else IdKind.RECORD.parse(first)
+            made = DepositedRecord(version, self._deposits.transaction_of(version), size_bytes)
+        number = self.number_of(first, made.record) if made else 0
+        filed = FilingResult(
+            deposited=made,
+            answer=decision.answer,
+            first=first if made else "",
+            version=number,
+            amends=amends,
+            guesses=(*step.guesses, *step.delivery.warnings),
+            why=decision.why,
+        )
+        moved_from = decision.record if decision.answer == "moved" else ""
+        return changed(
+            filed, candidates=decision.options, inherited=tuple(sorted(step.inherited)), moved_from=moved_from
+        )
+
+
+def facts_with_names(known: VersionFacts, copy: Facts) -> Facts | None:
+    """Add the names of a copy to the facts of a version. Ids that are only positions in a file are left out."""
+    facts = known.facts
+    if facts is None or len(facts.names) > NAMES_MAX or copy.has_position:
+        return facts
+    is_known = not copy.address.name or copy.address in (facts.address, *facts.aliases)
+    aliases = facts.aliases if is_known else (*facts.aliases, copy.address)[-ALIASES_MAX:]
+    return changed(facts, aliases=aliases, numbers=facts.numbers | copy.numbers, names=facts.names | copy.names)

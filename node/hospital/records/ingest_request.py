@@ -1,0 +1,140 @@
+"""The entries, options and results of an ingest request, and the components and locks that it uses."""
+
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from node.hospital.member.batching import Gathering
+from node.hospital.member.custodian import CommitFeed
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.records.chart_holds import Closures
+from node.hospital.records.classification import MisfiledRecords
+from node.hospital.records.filing_plan import Delivery, FilingError, KnownRecords, Obstacle
+from node.hospital.records.held_records import HeldRecords, RecordLinks
+from node.hospital.records.uploads import DepositedRecord, Deposits
+from storage.ledger import Ledger
+
+TURN_WAIT_S = 30.0
+
+
+class Entry(NamedTuple):
+    """An unparsed content with its sender's metadata. ``system`` and ``url`` say where it is from."""
+
+    delivery: Delivery
+    system: str
+    url: str = ""
+
+
+class Wishes(NamedTuple):
+    """Options that apply to a whole ingest request.
+
+    Attributes:
+        goes_on: store the other entries if some are unclear or erased.
+        is_dry: only decide.
+        again: erased records that the person ``by`` wants added again, because of the law ``basis``.
+        named_by: the MRNs by which the sender identified the patient. The records follow if one of them is moved.
+    """
+
+    goes_on: bool = False
+    is_dry: bool = False
+    again: tuple[str, ...] = ()
+    basis: str = ""
+    by: str = ""
+    named_by: Sequence[str] = ()
+
+
+NO_WISHES = Wishes()
+
+
+class PatientTurns:
+    """Lets one request at a time add records of a patient.
+
+    The node compares new records with those that it has. It would add a record twice if both were compared at once.
+    """
+
+    def __init__(self) -> None:
+        """Start with no lock held."""
+        self._locks: dict[bytes, trio.Lock] = {}
+        self._gathering = Gathering()
+
+    async def gather(self) -> None:
+        """Wait briefly until the requests for other patients are ready too. A block costs more than a record."""
+        await self._gathering.wait()
+
+    @asynccontextmanager
+    async def wait(self, patient: bytes) -> AsyncIterator[None]:
+        """Hold the patient's lock for the duration of the context.
+
+        Raises:
+            FilingError: earlier requests have taken too long.
+        """
+        lock = self._locks.setdefault(patient, trio.Lock())
+        with trio.move_on_after(TURN_WAIT_S) as waiting:
+            await lock.acquire()
+        if waiting.cancelled_caught:
+            detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
+            raise FilingError(Obstacle.BUSY, "http.busy", detail)
+        try:
+            with self._gathering.preparing():
+                yield
+        finally:
+            lock.release()
+            if not lock.locked():
+                self._locks.pop(patient, None)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilingParts:
+    """The components of a node that ingestion uses."""
+
+    ledger: Ledger
+    commits: CommitFeed
+    deposits: Deposits
+    known: KnownRecords
+    held: HeldRecords
+    misfiled: MisfiledRecords
+    closures: Closures
+    wholes: RecordLinks
+    patient_numbers: PatientNumbers
+    turns: PatientTurns
+    wall_ms: Callable[[], int]
+
+
+class FilingResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of one delivery.
+
+    Attributes:
+        deposited: the version that has this content; None if nothing was stored or found.
+        answer: how the delivery relates to its record (``node.hospital.records.record_identity.Answer``).
+        first: the lasting id of the record: that of its first version.
+        version: the position of ``deposited`` among the versions, from 1.
+        amends: the version that was replaced.
+        guesses: what was guessed about its classification, as text.
+        why: the reason for the decision, or what the sender must clarify.
+        candidates: the records that an unclear delivery may belong to.
+        inherited: the labels that it got from other records.
+    """
+
+    deposited: DepositedRecord | None
+    answer: str
+    first: str
+    version: int
+    amends: bytes | None = None
+    guesses: tuple[str, ...] = ()
+    why: str = ""
+    candidates: tuple[str, ...] = ()
+    inherited: tuple[str, ...] = ()
+    moved_from: str = ""
+
+
+PIECE_BYTES = 1 << 20
+
+
+async def as_chunks(content: bytes) -> AsyncIterable[bytes]:
+    """Yield a content like a body that arrives in chunks."""
+    for start in range(0, len(content), PIECE_BYTES):
+        yield content[start : start + PIECE_BYTES]

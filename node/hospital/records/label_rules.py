@@ -1,0 +1,187 @@
+"""Writes the tags of a consent or exclusion that names labels. It does no I/O.
+
+A rule must cover every hospital's key, and tell excluded hospitals nothing. The patient's hospital writes it with the
+patient's label key.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from itertools import count, islice
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import (
+    GENERAL_LABELS,
+    KEYS_MAX,
+    PLACEHOLDERS,
+    SPARES_ORDINARY,
+    covers,
+    is_rule_mark,
+    labels_meant,
+    labels_within,
+    read_mark,
+    rule_mark,
+)
+from caretrace.protocol.consent import LIST_LENGTH_MAX, Provision
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.members import Admit, Remove, Succeed
+from node.formats.analysis.identity_keys import NOT_STRICT
+from node.hospital.records.label_tags import (
+    exact_name,
+    family_of,
+    hospital_key,
+    is_hospital_key,
+    mark_of,
+    tag_of,
+    tags_of,
+)
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX, members_with_key
+from node.ledger.contracts.consent import CARE_TEAMS
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBER_NAMES,
+    PEOPLE,
+    PROPOSAL_LIST,
+    PROPOSALS,
+    STUDIES,
+    present_name,
+)
+from node.ledger.contracts.policy import names_nobody
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.views.rendering import chain
+
+PADDED_TAGS = 12
+"""A denial of one label has this many tags under the patient's key, because no label includes more."""
+TAGS_PER_RULE_MAX = 512
+"""Together with the rest of a rule, so many tags fit into one transaction."""
+
+
+def key_numbers(state: StateReader) -> dict[str, int]:
+    """Return the index of each present and former member's key: founders by name, then the others as they joined.
+
+    Beyond 16 members, the indexes repeat.
+    """
+    proposals = chain(PROPOSAL_LIST.get(state).newest, partial(PROPOSALS.get, state), CHAIN_LENGTH_MAX)
+    accepted = sorted((each for _, each in proposals if each.ending == "accepted"), key=lambda each: each.ended_ms or 0)
+    joined = [each.change.name for each in accepted if isinstance(each.change, Admit)]
+    removed = [each.change.name for each in accepted if isinstance(each.change, Remove | Succeed)]
+    founders = sorted({*MEMBER_NAMES.get(state), *removed} - {*joined})
+    return {name: place % KEYS_MAX for place, name in enumerate((*founders, *joined))}
+
+
+def labelled_provisions(
+    state: StateReader, provision: Provision, members: frozenset[str] = frozenset()
+) -> Iterator[tuple[Provision, frozenset[str]]]:
+    """Yield each provision with tags, and the hospitals of the people whom it or its parents name."""
+    members = _members_named(state, provision, members)
+    if provision.tags:
+        yield provision, members
+    for inner in provision.provisions:
+        yield from labelled_provisions(state, inner, members)
+
+
+def excluded_hospitals(state: StateReader, rules: Iterable[Provision]) -> set[str]:
+    """Return the hospitals from which these rules hide a topic by name. A rule against everybody names none."""
+    found = (each for rule in rules for each in labelled_provisions(state, rule))
+    named = {member for provision, members in found if provision.effect == "deny" for member in members}
+    return named | {present_name(member, state) for member in named}
+
+
+def rules_cover_key(state: StateReader, rules: Iterable[Provision], mark: bytes) -> bool:
+    """Tell whether all these rules name their labels under the key with this mark."""
+    return all(covers(provision.tags, mark) for rule in rules for provision, _ in labelled_provisions(state, rule))
+
+
+def _members_named(state: StateReader, provision: Provision, above: frozenset[str]) -> frozenset[str]:
+    if names_nobody(provision):
+        return above
+    teams = (entry.practitioners for team in provision.care_teams if (entry := CARE_TEAMS.get(state, team)))
+    people = (PEOPLE.get(state, did) for dids in (provision.practitioners, *teams) for did in dids)
+    studies = (STUDIES.get(state, study) for study in provision.studies)
+    roles = (role.partition("/")[0] for role in provision.roles)
+    return frozenset((*provision.members, *roles, *(each.member for each in (*people, *studies) if each)))
+
+
+class LabelRuleWriter:
+    """Replaces the placeholders in a patient's draft with tags."""
+
+    def __init__(self, state: StateReader, patient: bytes, key: bytes, rules: Sequence[Provision]) -> None:
+        """Use the patient's label key. ``rules`` are their consents and exclusions with labels that have not ended."""
+        self._state = state
+        self._key = key
+        self._tags = tags_of(key)
+        self._labels = {tag: label for label, tag in self._tags.items()} | PLACEHOLDERS
+        self._maker = members_with_key(state, patient)[0]
+        self._numbers = key_numbers(state)
+        found = (each for rule in rules for each in labelled_provisions(state, rule))
+        self._denials = [(provision, members) for provision, members in found if provision.effect == "deny"]
+        # If not all keys fit, prefer hospitals that have records, then present members, then those that join next.
+        members = (*CUSTODIANS.get(state, patient), *MEMBER_NAMES.get(state))
+        later = (place % KEYS_MAX for place in islice(count(len(self._numbers)), KEYS_MAX))
+        self._order = tuple(dict.fromkeys((*self._numbers_of(members), *later)))
+
+    def write(self, draft: Provision, *, is_exclusion: bool) -> Provision:
+        """Return the consent or exclusion that the patient signs."""
+        labelled = sum(1 for _ in labelled_provisions(self._state, draft))
+        room = min(LIST_LENGTH_MAX, TAGS_PER_RULE_MAX // max(1, labelled))
+        return self._written(draft, frozenset(), room, is_exclusion=is_exclusion)
+
+    def _written(
+        self, draft: Provision, members: frozenset[str], room: int, *, is_exclusion: bool = False
+    ) -> Provision:
+        members = _members_named(self._state, draft, members)
+        inner = tuple(self._written(each, members, room) for each in draft.provisions)
+        labels = tuple(dict.fromkeys(self._labels[tag] for tag in draft.tags if tag in self._labels))
+        tags = tuple(self._tags[label] for label in labels)
+        others = tuple(tag for tag in draft.tags if tag not in self._labels)
+        if not labels:
+            return replace(draft, provisions=inner)
+        if others:
+            # A mark would claim that the tags of unknown labels are there for other keys too.
+            tags += tuple(tag for tag in others if not is_rule_mark(tag))
+        elif len(tags) < room and version_in_force(self._state):
+            if draft.effect == "deny":
+                # A wider denial also widens the permits inside it. Only at the root of an exclusion is this harmless.
+                tags += self._for_denial(labels, members, room, may_widen=is_exclusion or not inner)
+            else:
+                tags += self._under(self._order, labels, room - len(labels))
+        return replace(draft, tags=tags, provisions=inner)
+
+    def _for_denial(
+        self, labels: Sequence[str], members: frozenset[str], room: int, *, may_widen: bool
+    ) -> tuple[bytes, ...]:
+        """Return fillers and the tags under the keys of the hospitals that may know the topic."""
+        # Attack: an excluded hospital recognises the topic in a rule against another one, and compares both rules.
+        tags = {self._tags[label] for label in labels}
+        earlier = (member for denial, named in self._denials if not tags.isdisjoint(denial.tags) for member in named)
+        blind = set(self._numbers_of((*members, *earlier)))
+        spares = (SPARES_ORDINARY,) if NOT_STRICT.isdisjoint(labels) and len(labels) < room - 1 else ()
+        room -= len(spares)
+        # Attack: an excluded hospital counts the tags, and only behavioural health has eleven.
+        padded = min(room - 1, -(-len(labels) // PADDED_TAGS) * PADDED_TAGS)
+        fillers = tuple(tag_of(self._key, f"{'+'.join(labels)}/rule/{place}") for place in range(len(labels), padded))
+        # A holder of a copy may be unable to read a general label, and so to suspect the topic behind it.
+        suspects = (each for each in GENERAL_LABELS if {*labels} & {*labels_within(each)})
+        general = [each for each in suspects if may_widen and each not in labels]
+        fillers = (*(tag_of(self._key, exact_name(each)) for each in general), *fillers)[: len(fillers)]
+        # From version 1 on, a record also states the labels that include its own. So the widest labels are enough.
+        widest: list[str] = []
+        for label in labels:
+            if not any(label in labels_meant(other, "deny") for other in widest):
+                widest.append(label)
+        # Each key gets one more tag, so that their number does not tell whether a general label includes the topic.
+        more = exact_name(general[0]) if general else f"{'+'.join(labels)}/rule"
+        numbers = [number for number in self._order if number not in blind]
+        return (*fillers, *spares, *self._under(numbers, (*widest, more), room - padded))
+
+    def _under(self, numbers: Sequence[int], labels: Sequence[str], room: int) -> tuple[bytes, ...]:
+        """Return the provision's mark, and the tags of labels under as many of the numbered keys as fit."""
+        if is_hospital_key(self._key):
+            # The patient's hospital has left with the patient's key. The rule has the tags under this hospital's key.
+            return (rule_mark(*read_mark(mark_of(self._key))),)
+        fitting = tuple(dict.fromkeys(numbers))[: (room - 1) // len(labels)]
+        keys = (hospital_key(self._key, number) for number in fitting)
+        return rule_mark(family_of(self._key), fitting), *(tag_of(key, label) for key in keys for label in labels)
+
+    def _numbers_of(self, members: Iterable[str]) -> Iterator[int]:
+        return (self._numbers[member] for member in members if member != self._maker and member in self._numbers)

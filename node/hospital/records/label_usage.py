@@ -1,0 +1,149 @@
+"""Finds on the ledger which records and rules use a patient's label key, and which members may have it."""
+
+from collections.abc import AsyncGenerator, Iterator
+from collections.abc import Set as AbstractSet
+from contextlib import aclosing
+from functools import partial
+from itertools import takewhile
+from typing import Literal, NamedTuple
+
+import trio
+from msgspec.structs import replace
+
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.declaring import StateReader
+from node.ledger.contracts.access import standing_consents
+from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for
+from node.ledger.contracts.policy import Request, difference
+from node.ledger.contracts.record_state import load_holders
+from node.ledger.contracts.signers import DELEGATES, acting_names, may_act
+from node.ledger.views.rendering import chain
+
+Standing = Literal["nothing", "records", "rules", "known"]
+"""What has labels; ``known`` means that one of them was made with the key in question."""
+
+
+CHAIN_LENGTH_MAX = 1 << 40
+_PER_TURN = 100
+
+
+class Bearer(NamedTuple):
+    """The tags of a record, with its custodian; or the tags of a consent or exclusion, with None."""
+
+    custodian: str | None
+    tags: frozenset[bytes]
+
+
+async def find_rules(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Provision]:
+    """Yield a patient's consents and exclusions that name labels and have not ended."""
+    person = PEOPLE.get(state, patient)
+    newest = person.newest_consent if isinstance(person, Patient) else None
+    for number, (_, rule) in enumerate(chain(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)):
+        end_s = rule.provision.period.end
+        if rule.ended_ms is None and (end_s is None or time_s <= end_s) and any(_tags_in(rule.provision)):
+            yield rule.provision
+        if number % _PER_TURN == 0:
+            await trio.lowlevel.checkpoint()
+
+
+async def find_bearers(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Bearer]:
+    """Yield labelled rules that have not ended, then labelled records whose erasure was not requested."""
+    person = PEOPLE.get(state, patient)
+    if not isinstance(person, Patient):
+        return
+    async with aclosing(find_rules(state, patient, time_s)) as rules:
+        async for rule in rules:
+            yield Bearer(None, frozenset(_tags_in(rule)))
+    records = chain(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+    for number, (record, entry) in enumerate(records):
+        if entry.tags and load_holders(state, record, entry).requested_ms is None:
+            yield Bearer(entry.custodian, frozenset(entry.tags))
+        if number % _PER_TURN == 0:
+            await trio.lowlevel.checkpoint()
+
+
+async def find_label_usage(
+    state: StateReader, patient: bytes, time_s: int, known: AbstractSet[bytes], *, is_trusted: bool = False
+) -> Standing:
+    """Tell what has labels: anything with a ``known`` tag, or else a rule, or else a record.
+
+    Attack: a custodian makes labels with a key of its own, and sends the key to others. So if the patient has a rule
+    with labels, only the tags in rules count, unless the key ``is_trusted``.
+    """
+    standing: Standing = "nothing"
+    async with aclosing(find_bearers(state, patient, time_s)) as bearers:
+        async for bearer in bearers:
+            if bearer.custodian is not None and standing == "rules" and not is_trusted:
+                break
+            if not known.isdisjoint(bearer.tags):
+                return "known"
+            standing = "records" if bearer.custodian and standing != "rules" else "rules"
+    return standing
+
+
+def is_labelled_since(state: StateReader, patient: bytes, height: int, known: AbstractSet[bytes]) -> bool:
+    """Tell whether a record or rule above a height has a ``known`` tag, even if it was erased or has ended since."""
+    person = PEOPLE.get(state, patient)
+    if not isinstance(person, Patient):
+        return False
+    records = chain(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
+    rules = chain(person.newest_consent, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)
+    tags = (record.tags for _, record in takewhile(lambda each: each[1].height > height, records))
+    more_tags = (_tags_in(rule.provision) for _, rule in takewhile(lambda each: each[1].height > height, rules))
+    return any(tag in known for each in (*tags, *more_tags) for tag in each)
+
+
+def _tags_in(provision: Provision) -> Iterator[bytes]:
+    yield from provision.tags
+    for inner in provision.provisions:
+        yield from _tags_in(inner)
+
+
+def members_with_key(state: StateReader, patient: bytes) -> tuple[str, ...]:
+    """Return the current members that may have the key of a patient's labels. The first one creates the key.
+
+    This is the patient's own hospital or, if that has left the network, the member with the patient's oldest record.
+    """
+    person = PEOPLE.get(state, patient)
+    assert isinstance(person, Patient), "only patients have labels"
+    return acting_names((person.member, *CUSTODIANS.get(state, patient)), state)
+
+
+def may_have_key(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
+    """Tell whether a member may have the key of a patient's labels.
+
+    It may if it is the patient's own hospital, has records of the patient or may add some, or if somebody there may
+    grant consents for the patient.
+    """
+    if not isinstance(PEOPLE.get(state, patient), Patient):
+        return False
+    return (
+        member in members_with_key(state, patient)
+        or _may_write(state, patient, member, time_s)
+        or has_delegate_at(state, patient, member, time_s)
+    )
+
+
+def has_delegate_at(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
+    """Tell whether somebody at a member may grant consents for a patient."""
+    return any(_grants_from(state, patient, delegate, member, time_s) for delegate in DELEGATES.get(state, patient))
+
+
+def _grants_from(state: StateReader, patient: bytes, delegate: bytes, member: str, time_s: int) -> bool:
+    person = PEOPLE.get(state, delegate)
+    is_there = person is not None and acts_for(member, person.member, state)
+    return is_there and may_act(state, patient, delegate, "consent", time_s)
+
+
+def _may_write(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
+    """Tell whether a consent permits a member to add records of any kind to a patient's chart."""
+    asked = Request.of_member(member, action="correct", purpose="TREAT", time_s=time_s)
+    consents = standing_consents(state, patient, asked)
+    return any(not entry.is_exclusion and _lets_write(entry.provision, asked) for _, entry in consents)
+
+
+def _lets_write(provision: Provision, asked: Request) -> bool:
+    category = next(iter(provision.categories), "")
+    if difference(provision, replace(asked, records=provision.records, category=category, tags=provision.tags)):
+        return False
+    return provision.effect == "permit" or any(_lets_write(inner, asked) for inner in provision.provisions)

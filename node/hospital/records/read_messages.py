@@ -1,0 +1,131 @@
+"""The peer messages with which a reader's node requests ciphertext and data keys from a record's holder."""
+
+from typing import Annotated
+
+import msgspec
+
+from caretrace.protocol.access import READS_MAX
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from node.hospital.member.custodian import (
+    CHUNK_BYTES_MAX,
+    Chunk,
+    Ciphertext,
+    Detail,
+    ErrorCode,
+    PeerRefusal,
+    SealedKey,
+    withheld_for,
+)
+from node.hospital.member.peer_service import RAW, PeerService
+
+CONTENTS_BYTES_MAX = 1 << 20
+"""The maximum ciphertext in a response with several keys, for all records together."""
+DESCRIPTIONS_BYTES_MAX = 64 * 1024
+
+
+class KeyRequest(Value, frozen=True):
+    """Asks for a record's key with a permit that is on the ledger since ``height``."""
+
+    access: Bytes32
+    height: Uint
+
+
+class KeysRequest(Value, frozen=True):
+    """Asks for the keys of several records, which one reader may read since ``height``, and for contents that fit."""
+
+    accesses: Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
+    height: Uint
+    with_contents: bool
+
+    @property
+    def access(self) -> bytes:
+        """The first access, which identifies the request in logs."""
+        return self.accesses[0]
+
+
+class ContentRequest(Value, frozen=True):
+    """Asks for ciphertext from an offset on, with a permit that is on the ledger since ``height``."""
+
+    access: Bytes32
+    height: Uint
+    offset: Uint
+
+
+class ReleasedKey(Value, frozen=True, tag="key"):
+    """The data key, wrapped for the reader, with the transaction that served it and the ciphertext's length."""
+
+    sealed_key: SealedKey
+    served: Bytes32
+    height: Uint
+    size_bytes: Uint
+
+
+class OpenedRead(Value, frozen=True):
+    """One data key, as in ``ReleasedKey``, and the whole ciphertext if there was room for it."""
+
+    access: Bytes32
+    sealed_key: SealedKey
+    served: Bytes32
+    size_bytes: Uint
+    data: Ciphertext | None
+
+
+class WithheldRead(Value, frozen=True):
+    """A record whose key is withheld, and the reason."""
+
+    access: Bytes32
+    code: ErrorCode
+    detail: Detail
+
+
+class ReleasedKeys(Value, frozen=True, tag="keys"):
+    """The keys of several records. All were served by ``height``; ``descriptions`` are encrypted to the reader."""
+
+    height: Uint
+    reads: Annotated[tuple[OpenedRead, ...], msgspec.Meta(max_length=READS_MAX)]
+    withheld: Annotated[tuple[WithheldRead, ...], msgspec.Meta(max_length=READS_MAX)]
+    descriptions: Annotated[bytes, msgspec.Meta(max_length=DESCRIPTIONS_BYTES_MAX)]
+
+
+KEY_REQUEST: Form[KeyRequest] = Form(KeyRequest, 64)
+KEY_ANSWER: Form[ReleasedKey | PeerRefusal] = Form(ReleasedKey | PeerRefusal, 1024)
+KEYS_REQUEST: Form[KeysRequest] = Form(KeysRequest, READS_MAX * 34 + 64)
+KEYS_ANSWER: Form[ReleasedKeys | PeerRefusal] = Form(
+    ReleasedKeys | PeerRefusal, CONTENTS_BYTES_MAX + DESCRIPTIONS_BYTES_MAX + READS_MAX * 512
+)
+CONTENT_REQUEST: Form[ContentRequest] = Form(ContentRequest, 64)
+CONTENT_ANSWER: Form[Chunk | PeerRefusal] = Form(Chunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
+KEY_TIMEOUT_S = 30.0
+CONTENT_SERVICE = PeerService("custody.content", CONTENT_REQUEST, CONTENT_ANSWER, 15.0, withheld_for)
+KEY_SERVICE = PeerService("custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, withheld_for)
+KEYS_SERVICE = PeerService("custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, withheld_for)
+
+# A member may have four requests open at another one, and a request for keys stays open until a block is committed.
+# So the requests of many readers travel in groups. Otherwise only four reads could share a block.
+GROUP_MAX = 32
+GROUPED_READS_MAX = 8
+"""A request for more records travels alone."""
+KeysGroup = Annotated[tuple[KeysRequest, ...], msgspec.Meta(min_length=1, max_length=GROUP_MAX)]
+GROUP_SERVICE: PeerService[tuple[KeysRequest, ...], tuple[ReleasedKeys | PeerRefusal, ...]] = PeerService(
+    "custody.keys_of_readers",
+    Form(KeysGroup, GROUP_MAX * (GROUPED_READS_MAX * 34 + 64)),
+    Form(tuple[ReleasedKeys | PeerRefusal, ...], CONTENTS_BYTES_MAX + GROUP_MAX * GROUPED_READS_MAX * 2048),
+    KEY_TIMEOUT_S,
+)
+
+
+class AnnouncedRead(Value, frozen=True):
+    """A signed request to read records. The reader's node has ``height``."""
+
+    envelope: Annotated[bytes, msgspec.Meta(max_length=1024 + READS_MAX * 34)]
+    height: Uint
+
+
+ANNOUNCE_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
+    "custody.announce", Form(AnnouncedRead, 1100 + READS_MAX * 34), RAW, 0.5
+)
+"""The response is empty, whatever the custodian has done."""
+ANNOUNCE_GROUP_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
+    "custody.announce_group", ANNOUNCE_SERVICE.request_form, RAW, 2.0
+)
+"""The same for several records. Its response waits for a block, and release 0.6.0 takes only shorter requests."""
