@@ -1,13 +1,15 @@
 """What a hospital knows about people, and the ledger does not.
 
-| file | job |
+| module | job |
 |---|---|
-| ``patient_names`` | stores patients' names and numbers, and searches for patients |
+| ``mrn_index``, ``demographics_store`` | store patients' MRNs, and their names, birth dates and addresses |
+| ``patient_search``, ``search_log`` | search for patients, and log each search |
 | ``unclaimed`` | registers patients who have no key, and stores their objections |
-| ``protections`` | stores which patients the EHR protects, and which were forgotten |
-| ``other_files`` | stores a person's other files, which ``namesakes`` and ``links`` learn of |
-| ``forgetting`` | forgets a patient, and again after a restoration or a merger |
-| ``tombstone_exchange`` | gives the tombstones for that to the other members, and gets them back |
-| ``key_boxes`` | keeps patients' sealed keys |
+| ``protections`` | stores which patients the EHR protects, and whose data was erased |
+| ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |
+| ``emergency_links`` | finds linked charts during a break-glass access |
+| ``patient_erasure`` | erases a patient's identifying data, and again after a restore or a merger |
+| ``tombstone_exchange`` | replicates the tombstones of these erasures to the other members |
+| ``key_backups``, ``devices`` | keep patients' wrapped keys, and name the devices that use them |
 | ``staff`` | keeps and exchanges the lists of practitioners' names |
 """

@@ -1,4 +1,7 @@
-"""Keeps patients' sealed keys, so that a passkey or a printed sheet opens them on any device. No node can open them.
+"""Stores patients' key backups, which a passkey or a printed recovery code unwraps on any device.
+
+No node can unwrap them. The formats call a wrapped key a "key box", its lookup id a "place", and a recovery code a
+"sheet".
 
 A patient signs the list of their boxes. Their own hospital stores it, and so does a second one that the list names.
 Only a newer list of the patient replaces it, so neither hospital can destroy the other's copy (docs/spec/key-boxes.md).
@@ -135,7 +138,7 @@ class KeyBoxStore:
         file.executemany(f"INSERT OR {if_taken} INTO places VALUES (?, ?)", [(each, patient) for each in row.places])  # noqa: S608
 
     def uses(self, patient: bytes) -> dict[bytes, BoxUse]:
-        """Return what is noted about a patient's boxes, by their places."""
+        """Return the usage of a patient's boxes, by their places."""
         if not self.path.exists():
             return {}
         with self._opened() as file:
@@ -143,19 +146,19 @@ class KeyBoxStore:
             return {place: BoxUse(*noted) for place, *noted in rows}
 
     def note_added(self, patient: bytes, places: Iterable[bytes], device: str) -> None:
-        """Note on which kind of device some boxes were added."""
+        """Record on which kind of device some boxes were added."""
         with self._opened() as file:
             rows = [(patient, each, device or None) for each in places]
             file.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, NULL, NULL)", rows)
 
     def note_use(self, patient: bytes, place: bytes, now_s: int, device: str) -> None:
-        """Note that a box was fetched."""
+        """Record that a box was fetched."""
         with self._opened() as file:
             query = "INSERT INTO uses VALUES (?1, ?2, NULL, ?3, ?4) ON CONFLICT DO UPDATE SET used_s = ?3, used_on = ?4"
             file.execute(query, (patient, place, now_s, device or None))
 
     def keep_uses(self, patient: bytes, places: Iterable[bytes]) -> None:
-        """Forget what is noted about all other boxes of a patient."""
+        """Remove the usage of all other boxes of a patient."""
         if others := self.uses(patient).keys() - places:
             with self._opened() as file:
                 rows = [(patient, each) for each in others]
@@ -226,7 +229,7 @@ class KeyBoxStore:
                 yield
 
     def drop_index(self) -> None:
-        """Remove a damaged file, unless it may still have the lists of release 0.5.0. Only its notes are lost."""
+        """Remove a damaged file, unless it may still have the lists of release 0.5.0. Only usage data is lost."""
         if any(self._rows.items()):
             for ending in ("-journal", ""):
                 Path(f"{self.path}{ending}").unlink(missing_ok=True)
@@ -266,9 +269,9 @@ _HOUR_MS = 3600_000
 
 
 class KeyBox(Value, frozen=True, kw_only=True):
-    """A key that is sealed for one passkey or sheet. If ``sealed`` is empty, the patient has removed that opener.
+    """A key wrapped for one passkey or recovery code. If ``sealed`` is empty, the patient has removed it.
 
-    ``key`` is the public signing key of the sealed secrets. ``site`` and ``credential`` identify a passkey.
+    ``key`` is the public signing key of the wrapped secrets. ``site`` and ``credential`` identify a passkey.
     """
 
     place: Bytes32
@@ -298,7 +301,7 @@ class _SignedList(Value, frozen=True):
 
 
 class _Offer(Value, frozen=True):
-    """The sender's list of a patient, or none, and the height of its ledger. The answer is the receiver's list."""
+    """The sender's list of a patient, or none, and the height of its ledger. The response is the receiver's list."""
 
     patient: Bytes32
     height: Uint
@@ -393,13 +396,13 @@ class KeptBoxes:
 
 
 class KeyBoxes(Follower[str]):
-    """The boxes of this hospital's patients, and the second copies for other hospitals. A key is such a hospital."""
+    """Keeps the key boxes of this hospital's patients, and second copies for others. A job is a partner."""
 
     name = "key_boxes"
     retry_s = RETRY_S
 
     def __init__(self, context: MemberContext, store: KeyBoxStore) -> None:
-        """Use a node's parts. Nothing is compared with other members before ``run``."""
+        """Use a node's components. Nothing is compared with other members before ``run``."""
         super().__init__(context)
         self.address = ""
         """The address of this node's pages. Without one, no other hospital chooses it for a second copy."""
@@ -412,7 +415,7 @@ class KeyBoxes(Follower[str]):
         self._requests: Counter[bytes] = Counter()
 
     async def find(self, place: bytes, device: str = "") -> bytes:
-        """Return the sealed key at a place, and note this use. Only the owner of an opener can compute its place.
+        """Return the wrapped key at a place, and record this use. Only its owner can compute the place.
 
         Raises:
             KeyBoxError: there is no such box, it was removed, or the ledger does not name its key.
@@ -429,25 +432,25 @@ class KeyBoxes(Follower[str]):
         return sealed
 
     async def _note(self, write: Callable[..., None], *values: object) -> None:
-        """Write a note about boxes. A full disk must not keep a patient from signing in."""
+        """Write usage data. A full disk must not keep a patient from signing in."""
         try:
             await in_thread(write, *values)
         except VaultError as error:
-            log.warning("the device and the last use of a passkey were not noted: %s", error)
+            log.warning("the device and the last use of a passkey were not recorded: %s", error)
 
     async def _box_at(self, place: bytes) -> tuple[bytes, bytes]:
-        """Return the patient and the sealed key, by what this node has stored."""
+        """Return the patient and the wrapped key, by what this node has stored."""
         signed = await in_thread(self._store.find, place, reads_only=True)
         content = _LIST.decode(_SIGNED.decode(signed).content) if signed else None
         box = content and {each.place: each for each in await self._boxes(content)}.get(place)
         if not (content and box):
-            raise KeyBoxError("key_box.unknown", "this node keeps no such box")
+            raise KeyBoxError("key_box.unknown", "this node keeps no such key backup")
         current, *replaced = load_signing_keys(self._context.state, content.patient)
-        # A replaced key still opens what was sealed to it, so it does not leave either.
+        # A replaced key still decrypts what was encrypted to it, so it is withheld too.
         if not box.sealed or box.key in replaced:
-            raise KeyBoxError("key_box.removed", "the patient has removed this box, or replaced its key")
+            raise KeyBoxError("key_box.removed", "the patient has removed this key backup, or replaced its key")
         if box.key != current:
-            raise KeyBoxError("key_box.not_in_force", "the ledger does not name the key in this box yet")
+            raise KeyBoxError("key_box.not_in_force", "the ledger does not name the key in this backup yet")
         return content.patient, box.sealed
 
     async def show(self, patient: bytes) -> KeptBoxes:
@@ -524,7 +527,7 @@ class KeyBoxes(Follower[str]):
         entry, offered = self._patient(patient), self._checked(patient, signed)
         content = offered.content
         if offered.age:
-            raise KeyBoxError("key_box.invalid", "a replaced key has signed the list")
+            raise KeyBoxError("key_box.invalid", "the list is signed with a replaced key")
         if (
             not content.previous_ms
             < content.time_ms
@@ -532,7 +535,7 @@ class KeyBoxes(Follower[str]):
         ):
             raise KeyBoxError("key_box.invalid", "the list's time is not after the previous one, or is in the future")
         if not self._has_request_left(entry):
-            raise KeyBoxError("key_box.too_often", "this key has asked about its boxes too often in this hour")
+            raise KeyBoxError("key_box.too_often", "too many key backup requests in this hour; try again later")
         async with self._changing:
             kept = await self._load(patient)
             if kept is None and entry.member != self._member:
@@ -554,7 +557,7 @@ class KeyBoxes(Follower[str]):
             if offered.partner_of(self._member) is not None:
                 await self._keep_if_newer(offered)
         except KeyBoxError as error:
-            log.warning("a list of key boxes from a backup is not stored: %s", error)
+            log.warning("a list of patients' keys from a predecessor's backup is not stored: %s", error)
 
     @BOXES_SERVICE.handler
     async def on_offer(self, peer: str, offer: _Offer) -> bytes:
@@ -571,7 +574,7 @@ class KeyBoxes(Follower[str]):
                     return replaced.signed  # The peer needs these changes too.
             kept = await self._load(offer.patient)
         except (KeyBoxError, VaultError) as error:
-            log.warning("a list of key boxes from %s is not stored: %s", peer, error)
+            log.warning("a list of key backups from %s is not stored: %s", peer, error)
             return b""
         return kept.signed if kept and (offer.signed or kept.is_between(self._member, peer)) else b""
 
@@ -581,7 +584,7 @@ class KeyBoxes(Follower[str]):
         try:
             digests = await in_thread(self._store.digests, peer, after, INVENTORY_PAGE, reads_only=True)
         except VaultError as error:
-            log.warning("the key boxes cannot be listed for %s: %s", peer, error)
+            log.warning("the key backups cannot be listed for %s: %s", peer, error)
             return None
         return _Inventory(self.address, tuple(digests))
 
@@ -604,7 +607,7 @@ class KeyBoxes(Follower[str]):
                 is_equal &= is_page_equal
         except (PeerUnreachableError, DecodeError, KeyBoxError, VaultError) as error:
             # It may be offline, run an older release, or know patients whom this ledger does not have yet.
-            log.debug("key boxes were not compared with %s: %s", peer, error)
+            log.debug("key backups were not compared with %s: %s", peer, error)
             return False
         if is_equal:
             self._once_equal.add(peer)
@@ -628,7 +631,7 @@ class KeyBoxes(Follower[str]):
         return end, is_equal
 
     async def _exchange(self, peer: str, patient: bytes) -> bool:
-        """Send a peer this node's list, and store its answer if that is newer. Return whether both are equal now."""
+        """Send a peer this node's list, and store its response if that is newer. Return whether both are equal now."""
         kept = await self._load(patient)
         signed = kept.signed if kept and kept.is_between(self._member, peer) else b""
         offer = _Offer(patient, self._context.ledger.head.header.height, signed)
@@ -638,7 +641,7 @@ class KeyBoxes(Follower[str]):
         try:
             return await self._keep_if_newer(self._checked(patient, answer))
         except KeyBoxError as error:
-            log.warning("a list of key boxes from %s is not stored: %s", peer, error)
+            log.warning("a list of key backups from %s is not stored: %s", peer, error)
             return False
 
     async def _keep_if_newer(self, offered: _VerifiedList) -> bool:
@@ -677,7 +680,7 @@ class KeyBoxes(Follower[str]):
         try:
             await in_thread(self._store.keep, patient, partner, offered.signed, places, stored)
         except _PlaceTakenError:
-            raise KeyBoxError("key_box.invalid", "a place of the list belongs to another box") from None
+            raise KeyBoxError("key_box.invalid", "an id in the list belongs to another key backup") from None
         in_use = [box.place for box in _merged(offered.content.boxes, changes) if box.sealed]
         await self._note(self._store.keep_uses, patient, in_use)
 
@@ -693,11 +696,11 @@ class KeyBoxes(Follower[str]):
             content = _LIST.decode(statement.content)
             verify_signature(statement.signer, b"CARETRACE/key-boxes/1" + statement.content, statement.signature)
         except (DecodeError, SignatureError) as error:
-            raise KeyBoxError("key_box.invalid", f"this is no signed list of boxes: {error}") from None
+            raise KeyBoxError("key_box.invalid", f"not a signed list of key backups: {error}") from None
         if (content.chain_id, content.patient) != (self._chain_id, patient) or statement.signer not in keys:
             raise KeyBoxError("key_box.invalid", "the list belongs to another patient or network")
         if max(Counter(box.key for box in content.boxes if box.sealed).values(), default=0) > BOXES_MAX:
-            raise KeyBoxError("key_box.too_many", f"a key has at most {BOXES_MAX} boxes")
+            raise KeyBoxError("key_box.too_many", f"a key has at most {BOXES_MAX} backups")
         return _VerifiedList(signed, content, keys.index(statement.signer), hospital, self._former(patient))
 
     def _former(self, patient: bytes) -> tuple[str, ...]:
@@ -707,11 +710,11 @@ class KeyBoxes(Follower[str]):
         """Return a patient's entry, with the member that is their hospital now."""
         entry = PEOPLE.get(self._context.state, patient)
         if not isinstance(entry, Patient):
-            raise KeyBoxError("identity.not_patient", "only patients have key boxes")
+            raise KeyBoxError("identity.not_patient", "only patients have key backups")
         return msgspec.structs.replace(entry, member=present_name(entry.member, self._context.state))
 
     def _keeper(self, patient: bytes, kept: _VerifiedList | None) -> str | None:
-        """Return the hospital for the second copy. It stays while it is a member, because the sheet names it."""
+        """Return the hospital for the second copy. It stays while it is a member: the recovery code names it."""
         members = MEMBER_NAMES.get(self._context.state)
         if kept and kept.content.keeper in members and kept.content.keeper != kept.hospital:
             return kept.content.keeper

@@ -1,7 +1,6 @@
-"""Stores which other files are, or may be, the same person's, so that their exclusions apply here (docs/adr/0079).
+"""Stores which other charts are, or may be, the same person's, so that their exclusions apply here.
 
-``node.hospital.people.possible_matches`` learns of files that may be the same person's, and
-``node.hospital.people.links`` of those that are.
+``possible_matches`` finds charts that may be the same person's, and ``links`` those that are (docs/adr/0079).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -23,7 +22,7 @@ from node.ledger.views.rendering import chain
 
 
 class ProvenLink(Value, frozen=True):
-    """A patient's link with its opened content: the other DID, its key, and that key's signature."""
+    """A patient's link with its decrypted content: the other DID, its key, and that key's signature."""
 
     patient: Bytes32
     link: Bytes32
@@ -40,7 +39,7 @@ class ProvenLink(Value, frozen=True):
 
 
 class OpenSearch(msgspec.Struct, frozen=True):
-    """An emergency's search that has found a file without a key, and the hospitals that must still compare it."""
+    """An emergency's search that has found an unclaimed chart, and the hospitals that must still compare it."""
 
     query: Query
     practitioner: bytes
@@ -48,15 +47,15 @@ class OpenSearch(msgspec.Struct, frozen=True):
 
 
 class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a hospital knows about the other files of a file's person.
+    """What a hospital knows about the other charts of a chart's patient.
 
     Attributes:
-        namesakes: files that fitted the same search, or whose number has moved to this one.
+        namesakes: possible matches: charts that matched the same search, or whose MRN has moved to this one.
         separated: those of them that are another person's, with who has said so.
         moved: records that came from one of them, each with its id there.
         compared_by: the hospitals that have answered for a search.
-        told_of: the hospitals whose file without a key this patient's list names already.
-        former: the files whose number has moved to this one, each with a hospital that knows it as a namesake.
+        told_of: the hospitals whose unclaimed chart this patient's list names already.
+        former: the charts whose MRN has moved to this one, each with a hospital that has it as a possible match.
         announced: those of them whose hospital has learned of the move.
     """
 
@@ -72,20 +71,20 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
     @property
     def possible_files(self) -> list[bytes]:
-        """The files that may be the same person's."""
+        """The charts that may be the same person's."""
         separated = {did for did, _ in self.separated}
         return [did for did in self.namesakes if did not in separated]
 
     @property
     def unanswered(self) -> frozenset[str]:
-        """The hospitals that have never said whether they have a file that fits."""
+        """The hospitals that have never said whether they have a matching chart."""
         return self.search.members - self.compared_by if self.search else frozenset()
 
 
 class PersonsFiles(NamedTuple):
-    """A person's other files: ``linked`` by the person, or ``possible``; and the hospitals that may know of more.
+    """A person's other charts: ``linked`` by the person, or ``possible``; and the hospitals that may know of more.
 
-    ``moved`` is as in ``FileRelations``.
+    ``moved`` is as in ``ChartRelations``.
     """
 
     linked: tuple[bytes, ...] = ()
@@ -99,30 +98,30 @@ _CHANGING = Lock()
 
 
 class OtherFiles:
-    """The relations between files that one hospital knows. All methods block on the disk."""
+    """The relations between charts that one hospital knows. All methods block on the disk."""
 
     def __init__(self, data_keys: DataKeys) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._rows = data_keys.rows("otherfiles")
 
     def relations(self, patient: bytes) -> FileRelations:
-        """Return what is stored about one file."""
+        """Return what is stored about one chart."""
         row = self._rows.get(patient)
         return msgspec.msgpack.decode(row, type=FileRelations) if row else _NONE
 
     def all(self) -> Iterator[tuple[bytes, FileRelations]]:
-        """Yield every file about which something is stored."""
+        """Yield every chart about which something is stored."""
         return ((did, msgspec.msgpack.decode(row, type=FileRelations)) for did, row in self._rows.items())
 
     def change(self, patient: bytes, changed: Callable[[FileRelations], FileRelations]) -> None:
-        """Replace what is stored about a file by the result of a function."""
+        """Replace what is stored about a chart by the result of a function."""
         with _CHANGING:
             before = self.relations(patient)
             if (after := changed(before)) != before:
                 self._rows.put(patient, msgspec.msgpack.encode(after))
 
     def add_link(self, link: ProvenLink) -> None:
-        """Store a link under both of its files."""
+        """Store a link under both of its charts."""
 
         def added(known: FileRelations) -> FileRelations:
             return msgspec.structs.replace(known, links=tuple(dict.fromkeys((*known.links, link))))
@@ -131,7 +130,7 @@ class OtherFiles:
             self.change(did, added)
 
     def add_source(self, patient: bytes, source: bytes, moved: tuple[tuple[bytes, bytes], ...] = ()) -> None:
-        """Store that a file has got the number of another one that may be the same person's, or records of it."""
+        """Store that a chart has got the MRN of another one that may be the same person's, or records of it."""
 
         def added(known: FileRelations) -> FileRelations:
             namesakes = tuple(dict.fromkeys((*known.namesakes, source)))
@@ -140,7 +139,7 @@ class OtherFiles:
         self.change(patient, added)
 
     def pass_on(self, state: StateReader, source: bytes, target: bytes) -> None:
-        """Give a file what searches have found for another one. They have fitted the name, which follows the number."""
+        """Copy one chart's possible matches to another. They matched the name, which follows the MRN."""
         old = self.relations(source)
         others = [each for each in old.possible_files if each != target]
         hospitals = old.told_of | {person.member for each in others if (person := PEOPLE.get(state, each))}
@@ -153,21 +152,21 @@ class OtherFiles:
         self.change(target, added)
 
     def note_move(self, old: bytes, new: bytes) -> None:
-        """Store that the person of a namesake's file now has another one."""
+        """Store that the patient of a possibly matching chart now has another chart."""
         for did in [did for did, known in self.all() if old in known.possible_files and did != new]:
             self.add_source(did, new)
 
     def merge_namesakes(self, told: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Store pairs of a file and its namesake. Return the stored pairs that are not among them."""
+        """Store pairs of a chart and its possible match. Return the stored pairs that are not among them."""
         given, stored = {*told}, {(did, other) for did, known in self.all() for other in known.namesakes}
         for did, other in sorted(given - stored):
-            # A damaged row keeps its file closed, and must not cost the others their namesakes.
+            # A damaged row blocks its own chart, and must not cost the others their possible matches.
             with suppress(RowDamagedError, DataKeyDamagedError):
                 self.add_source(did, other)
         return sorted(stored - given)
 
     def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
-        """Return a file and then all that active links join with it, directly or not; and these links."""
+        """Return a chart and then all that active links join with it, directly or not; and these links."""
         files, links = [patient], dict[ProvenLink, None]()
         for did in files:
             for link in (each for each in self.relations(did).links if each.is_active(state)):
@@ -176,7 +175,7 @@ class OtherFiles:
         return files, [*links]
 
     def of(self, state: StateReader, patient: bytes) -> PersonsFiles:
-        """Return the other files whose exclusions apply to a file."""
+        """Return the other charts whose exclusions apply to a chart."""
         own = self.relations(patient)
         if own is _NONE:
             return PersonsFiles()
@@ -193,7 +192,7 @@ def has_exclusion(state: StateReader, patient: bytes) -> bool:
 
 
 def adopt_relations(old: DataKeys, own: DataKeys) -> None:
-    """Add what a predecessor knew about the other files of its patients."""
+    """Add what a predecessor knew about the other charts of its patients."""
     files = OtherFiles(own)
     for patient, theirs in OtherFiles(old).all():
 

@@ -1,6 +1,6 @@
-"""Tells the members that hold records of a person's linked files about the links, once one file has an exclusion.
+"""Sends the links between a person's charts to their record holders, once one chart has an exclusion.
 
-Only the patient's hospital can open a link. Without an exclusion, no other member learns of it (docs/adr/0079).
+Only the patient's hospital can decrypt a link. Without an exclusion, no other member learns of it (docs/adr/0079).
 """
 
 import logging
@@ -39,7 +39,7 @@ _SCANNED = b"the links of earlier releases are opened"
 
 
 class LinkNotice(Value, frozen=True):
-    """Links between one person's files, which are on the ledger at ``height``."""
+    """Links between one person's charts, which are on the ledger at ``height``."""
 
     links: Annotated[tuple[ProvenLink, ...], msgspec.Meta(max_length=LINKS_TOLD_MAX)]
     height: Uint
@@ -48,11 +48,11 @@ class LinkNotice(Value, frozen=True):
 LINKS_SERVICE: PeerService[LinkNotice, bool] = PeerService(
     "custody.links", Form(LinkNotice, LINKS_TOLD_MAX * 256), Form(bool, 8), 10.0, lambda _: False
 )
-"""The answer says whether the links are stored."""
+"""The response says whether the links are stored."""
 
 
 class LinkNotices(PatientFollower):
-    """Opens the links of this hospital's patients, passes them on, and stores those of other hospitals."""
+    """Decrypts the links of this hospital's patients, passes them on, and stores those of other hospitals."""
 
     name = "link_notices"
     stored_as = b"patients with untold links"
@@ -66,9 +66,9 @@ class LinkNotices(PatientFollower):
 
     @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
-        """Yield the files with a new link, and the linked ones with a new exclusion or a new holder."""
+        """Yield the charts with a new link, and the linked ones with a new exclusion or a new holder."""
         yield from (event.patient for _, event in block.events("identity.link") if isinstance(event, IdentityLinked))
-        # The link of a file may be in a block whose work is not done yet. That work sees this block too.
+        # The link of a chart may be in a block whose work is not done yet. That work sees this block too.
         if linked := self._linked:
             rules = (event for _, event in block.events("consent.exclude") if isinstance(event, ExclusionSet))
             for event in (*rules, *(event for _, event in block.events("record."))):
@@ -77,7 +77,7 @@ class LinkNotices(PatientFollower):
 
     @override
     async def keys_due(self) -> set[bytes]:
-        """Return the unfinished files. After a start, add all with links, also those that earlier releases saw."""
+        """Return the unfinished charts. After a start, add all with links, also those that earlier releases saw."""
         if self._linked is None:
             stored = await in_thread(lambda: {did for did, each in self._files.all() if each.links}, reads_only=True)
             self._linked = stored
@@ -100,7 +100,7 @@ class LinkNotices(PatientFollower):
 
     @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
-        """Pass on the links of these files. Return those of which a holder has not got them."""
+        """Pass on the links of these charts. Return those of which a holder has not got them."""
         silent = set[str]()
         return [patient for patient in patients if not await self._pass_on(patient, silent)]
 
@@ -124,7 +124,7 @@ class LinkNotices(PatientFollower):
         return not left
 
     def _opened(self, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
-        """Store a file's links that are sealed to this member. Return what ``OtherFiles.linked`` then does."""
+        """Store a chart's links that are encrypted to this member. Return its linked charts and their links."""
         custodian = self._context.custodian
         for entry in LINKS.get(self._context.state, patient):
             said = open_link(custodian.encryption_secrets, entry.sealed, custodian.chain_id, patient)
@@ -134,36 +134,36 @@ class LinkNotices(PatientFollower):
 
     @LINKS_SERVICE.handler
     async def on_notice(self, peer: str, notice: LinkNotice) -> bool:
-        """Store the links that a patient's hospital has opened."""
+        """Store the links that a patient's hospital has decrypted."""
         if not await self._context.catch_up(notice.height):
             return False
         for link in notice.links:
             state = self._context.state
             if _keeps_links(state, peer, link.patient) and link.is_active(state) and self._is_signed(link):
                 await in_thread(self._files.add_link, link)
-                # One of these files may have further links that only this member can open.
+                # One of these charts may have further links that only this member can decrypt.
                 self.want(*link.files)
         return True
 
     def _is_signed(self, link: ProvenLink) -> bool:
-        """Attack: a hospital links a stranger's file with one that excludes everybody."""
+        """Attack: a hospital links a stranger's chart with one that excludes everybody."""
         try:
             other, key = signer_of_link(link.said, self._context.custodian.chain_id, link.patient)
         except SignatureError:
-            log.warning("a link of patient %s has a false signature", link.patient.hex())
+            log.warning("a link of patient %s has an invalid signature", link.patient.hex())
             return False
         return key in load_signing_keys(self._context.state, other)
 
 
 def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
-    """Tell whether a patient's links may be sealed to a member: it is, or was, their hospital."""
+    """Tell whether a patient's links may be encrypted to a member: it is, or was, their hospital."""
     person = PEOPLE.get(state, patient)
     hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
     return any(acts_for(member, each, state) for each in hospitals)
 
 
 def _holders_to_tell(state: StateReader, files: Sequence[bytes]) -> set[str]:
-    """Return the members that hold records of one file, or may soon, while another file has an exclusion."""
+    """Return the members that hold records of one chart, or may soon, while another chart has an exclusion."""
     people = {did: person for did in files if isinstance(person := PEOPLE.get(state, did), Patient)}
     excluding, members = {did for did in people if has_exclusion(state, did)}, set[str]()
     for did, person in people.items():

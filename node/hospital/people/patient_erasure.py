@@ -1,12 +1,12 @@
-"""Forgets patients, so that no restoration and no merger brings them back (docs/spec/forgetting.md).
+"""Erases patients' identifying data, so that no restore or merger brings it back (docs/spec/forgetting.md).
 
-A forget first leaves a tombstone, which the other members and the folder of backups keep. A row of the custody store
-says that it was carried out. A backup from before lacks this row, so the tombstone is carried out again. Elsewhere it
-is not: a patient who has returned since keeps their new name.
+``patient forget`` first writes a tombstone, which the other members and the backup folder keep. A row of the custody
+store says that it was applied. An older backup lacks this row, so the tombstone is applied again there. Elsewhere it is
+not: a patient who has returned since keeps their new name.
 
-Objections to a file without a key and the EHR's protections are tombstones too, and so are their ends. They need no
-such row: the later wins. Nor does the note that another file may be the same person's, which only adds a restriction.
-A moved number leaves a tombstone so that no restoration gives it back to the wrong file.
+Objections to an unclaimed chart and the EHR's protections are tombstones too, and so are their ends. They need no such
+row: the later wins. Nor does a possible match, which only adds a restriction. A moved MRN leaves a tombstone so that no
+restore gives it back to the wrong chart.
 """
 
 import hmac
@@ -46,7 +46,7 @@ from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile, id_of
 
 NOTES_WAIT_S = 3.0
-"""How long a request works on the notes of searches. The rest is done in the background."""
+"""How long a request works on the search log. The rest is done in the background."""
 _NUMBERS_MAX = 5
 _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
@@ -60,10 +60,11 @@ log = logging.getLogger("caretrace.custody")
 
 
 class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """What was forgotten of whom, and when. ``did`` is empty without a key.
+    """What was erased about whom, and when. ``numbers`` are MRNs. ``did`` is empty without a key.
 
-    ``by`` says who has noted an objection, or which label or field has protected the patient. A ``namesake`` has the
-    other file's DID in place of a number. ``origin`` is as in ``Objection``, or the file that a ``move`` has left.
+    ``by`` says who has recorded an objection, or which label or field has protected the patient. A ``namesake``
+    (possible match) has the other chart's DID in place of an MRN. ``origin`` is as in ``Objection``, or the chart that
+    a ``move`` has left.
     """
 
     subject: Subject
@@ -75,14 +76,14 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
     @property
     def ids(self) -> set[str]:
-        """The DID and the numbers, as the log and the notes of searches write them."""
+        """The DID and the MRNs, as the access log and the search log write them."""
         return {*self.numbers, *([encode_did(self.did)] if self.did else ())}
 
 
 class _Progress(msgspec.Struct, frozen=True):
-    """How far a tombstone was carried out. Until the end, ``people`` has the names to look for in the notes.
+    """How far a tombstone was carried out. Until the end, ``people`` has the names to look for in the search log.
 
-    ``is_marked``: the numbers are marked, so that the EHR does not bring the name back. Release 0.6.0 did not do that.
+    ``is_marked``: the MRNs are marked, so that the EHR does not bring the name back. Release 0.6.0 did not do that.
     """
 
     step: Literal["begun", "removed", "done"]
@@ -102,12 +103,12 @@ class PatientData(NamedTuple):
 
 
 class ForgetResult(NamedTuple):
-    """The result of a forget.
+    """The result of erasing a patient's data.
 
     Attributes:
         found: the number of e-mail addresses, or of ids in the access log, that were removed.
         kept_by: the other members that have the tombstone.
-        are_notes_done: False if the node is still working on the notes of searches.
+        are_notes_done: False if the node is still working on the search log.
     """
 
     found: int
@@ -145,17 +146,17 @@ class _Eraser:
         return None
 
     def unfinished(self, encrypted: Iterable[bytes]) -> dict[bytes, Tombstone]:
-        """Return, by id, those tombstones that open and are not done here."""
+        """Return, by id, those tombstones that decrypt and are not done here."""
         due = (each for each in encrypted if (progress := self._load(id_of(each))) is None or not progress.is_marked)
         opened = {id_of(each): self.open(each) for each in due}
         if count := [*opened.values()].count(None):
-            log.warning("%d tombstones do not open with the keys of this home, and are not carried out", count)
+            log.warning("%d tombstones cannot be decrypted with this home's keys, and are not applied", count)
         return {
             name: tombstone for name, tombstone in opened.items() if tombstone and tombstone.subject in ("names", "log")
         }
 
     def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
-        """Make numbers, objections, protections and namesakes agree with the tombstones. Return the missing ones."""
+        """Reconcile MRNs, objections, protections and possible matches. Return the missing tombstones."""
         opened = [*filter(None, map(self.open, encrypted))]
         merges = (self._merge_objections, self._merge_protections, self._merge_namesakes, self._merge_moves)
         return [missing for merge in merges for missing in merge(opened)]
@@ -202,7 +203,7 @@ class _Eraser:
         ]
 
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
-        """Remove everything but the notes of searches. Return how many addresses or ids there were."""
+        """Remove everything but the search log's entries. Return how many addresses or ids there were."""
         data, found = self._data, 0
         numbers = await in_thread(data.names.numbers_to_forget, tombstone.did, tombstone.numbers)
         if tombstone.subject == "names":
@@ -220,7 +221,7 @@ class _Eraser:
         return found
 
     async def clear_notes(self, tombstones: dict[bytes, Tombstone]) -> None:
-        """Remove the patients from the notes of searches, in one pass, and finish their tombstones."""
+        """Remove the patients from the search log, in one pass, and finish their tombstones."""
         if not tombstones:
             return
         progress = await in_thread(lambda: [self._load(name) for name in tombstones])
@@ -244,7 +245,7 @@ class _Eraser:
 
 
 def _without(wishes: Sequence[tuple[Tombstone, Sequence[Demographics]]], note: SearchNote) -> SearchNote:
-    """Return a note without what is forgotten. It still says who has searched, and when."""
+    """Return a search log entry without the erased data. It still says who has searched, and when."""
     for tombstone, people in wishes:
         if note.time_ms > tombstone.time_ms:
             continue
@@ -260,15 +261,15 @@ def _without(wishes: Sequence[tuple[Tombstone, Sequence[Demographics]]], note: S
 
 
 class Forgetting(Follower[str]):
-    """Forgets this member's patients, and carries out the tombstones that its home has missed.
+    """Erases patients' identifying data, and applies the tombstones that its home has missed.
 
     Attributes:
-        exchange: the follower that talks to the other members.
+        exchange: the worker that talks to the other members.
         replayed: set once this run has asked each member, and has tried to carry out what they keep.
     """
 
     name = "forgetting"
-    # Mergers of numbers and of hospitals add objections that have no tombstone yet.
+    # Mergers of MRNs and of hospitals add objections that have no tombstone yet.
     rescan_s = 24 * 3600.0
 
     def __init__(self, context: MemberContext, file: TombstoneFile, data: PatientData, *, is_restored: bool) -> None:
@@ -285,7 +286,7 @@ class Forgetting(Follower[str]):
         self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self.replay_soon)
 
     async def forget(self, subject: Subject, did: bytes, numbers: Sequence[str]) -> ForgetResult:
-        """Forget something of a patient.
+        """Erase a patient's demographics, or their ids in the access log.
 
         Raises:
             VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
@@ -310,7 +311,7 @@ class Forgetting(Follower[str]):
     async def note_objection(
         self, numbers: Sequence[str], by: str, *, is_withdrawn: bool, origin: str = ""
     ) -> list[str]:
-        """Store an objection of the patient with these numbers, or its end. Return the other members that keep it.
+        """Store an objection of the patient with these MRNs, or its end. Return the other members that keep it.
 
         Raises:
             VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
@@ -340,7 +341,7 @@ class Forgetting(Follower[str]):
         return encrypted
 
     async def replay_in(self, predecessor: str, data: PatientData) -> None:
-        """Carry out a predecessor's tombstones in its backup, before that is taken in."""
+        """Carry out a predecessor's tombstones in its backup, before that is imported."""
         eraser = _Eraser(data, self._context.custodian.encryption_secrets)
         encrypted = await self.exchange.fetch(predecessor)
         await in_thread(eraser.merge, encrypted)
@@ -355,7 +356,7 @@ class Forgetting(Follower[str]):
 
     @override
     async def keys_due(self) -> Iterable[str]:
-        """Return the one key: the custody store says which tombstones are done."""
+        """Return the only job: the custody store says which tombstones are done."""
         return (_REPLAY,)
 
     @override

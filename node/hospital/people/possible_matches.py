@@ -1,4 +1,4 @@
-"""Asks the other hospitals whether a file without a key, which an emergency has found, may be one of their patients'.
+"""Asks the other hospitals whether an unclaimed chart, which an emergency has found, may be one of their patients'.
 
 Only the name and the birth date that the clinician has typed travel. The search has sent them to these hospitals too.
 """
@@ -30,7 +30,7 @@ log = logging.getLogger("caretrace.custody")
 
 
 class NamesakeRequest(Value, frozen=True):
-    """Repeats a practitioner's search, which has found ``file``, one without a key at the asking hospital."""
+    """Repeats a practitioner's search, which has found the unclaimed chart ``file`` at the asking hospital."""
 
     practitioner: Bytes32
     file: Bytes32
@@ -40,7 +40,10 @@ class NamesakeRequest(Value, frozen=True):
 
 
 class NamesakeAnswer(Value, frozen=True):
-    """The files that fit. One without a key may be claimed later, and get exclusions. ``height`` has them."""
+    """DIDs of the matching patients. Catch up to block ``height`` before reading their state.
+
+    Unclaimed charts are included, because they may be claimed later, and get exclusions.
+    """
 
     files: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
     height: Uint
@@ -56,7 +59,7 @@ NAMESAKES_SERVICE: PeerService[NamesakeRequest, NamesakeAnswer | None] = PeerSer
 
 
 class MoveNotice(Value, frozen=True):
-    """The number of the file ``old`` has moved to the file ``new``. ``height`` has both."""
+    """The MRN of the chart ``old`` has moved to the chart ``new``. Both are registered at ``height``."""
 
     old: Bytes32
     new: Bytes32
@@ -69,11 +72,11 @@ MOVES_SERVICE: PeerService[MoveNotice, bool] = PeerService(
 
 
 class Namesakes(Follower[bytes]):
-    """Compares the files without a key that emergencies have found, and answers other hospitals about theirs.
+    """Matches the unclaimed charts that emergencies have found with other hospitals' patients, in both directions.
 
     Attributes:
-        send_notice: tells a patient with a key of a member's file that may be theirs. A repetition adds nothing.
-        on_found: called after a hospital has named a file that fits.
+        send_notice: tells a patient with a key of a member's chart that may be theirs. A repetition adds nothing.
+        on_found: called after a hospital has named a matching chart.
     """
 
     name = "namesakes"
@@ -81,7 +84,7 @@ class Namesakes(Follower[bytes]):
     def __init__(
         self, context: MemberContext, files: OtherFiles, search: PatientSearch, tell: Callable[[bytes, str], None]
     ) -> None:
-        """``tell`` writes into a patient's list that a member has a file that may be theirs. It blocks."""
+        """``tell`` writes into a patient's list that a member has a chart that may be theirs. It blocks."""
         super().__init__(context)
         self._files = files
         self._search = search
@@ -95,7 +98,7 @@ class Namesakes(Follower[bytes]):
         self.on_found()
 
     async def on_emergency(self, query: Query, practitioner: bytes, found: Sequence[Match]) -> None:
-        """Store that the files without a key among these must be compared, before the clinician learns of them."""
+        """Store that the unclaimed charts among these must be compared, before the clinician learns of them."""
         keyless = {each.did for each in found if each.did and is_unclaimed(self._context.state, each.did)}
         if not (keyless and query.name and query.birth_date):
             return
@@ -113,7 +116,7 @@ class Namesakes(Follower[bytes]):
 
     @override
     async def keys_due(self) -> list[bytes]:
-        """Return the files that a hospital has not compared yet, or of whose move it must learn."""
+        """Return the charts that a hospital has not compared yet, or of whose move it must learn."""
         return await in_thread(
             lambda: [did for did, each in self._files.all() if each.search or each.former - each.announced],
             reads_only=True,
@@ -125,14 +128,14 @@ class Namesakes(Follower[bytes]):
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Ask the hospitals about these files. Return those for which one has not answered."""
+        """Ask the hospitals about these charts. Return those for which one has not answered."""
         silent = set[str]()
         return [
             each for each in reversed(keys) if not all([await self._compare(each, silent), await self._announce(each)])
         ]
 
     async def _announce(self, patient: bytes) -> bool:
-        """Tell of a file in place of one that hospitals know as a namesake. Return whether all have stored that."""
+        """Announce the chart that replaces a possible match. Return whether all hospitals have stored that."""
         context, known = self._context, await in_thread(self._files.relations, patient, reads_only=True)
 
         async def tell(former: tuple[bytes, str]) -> bool:
@@ -150,7 +153,7 @@ class Namesakes(Follower[bytes]):
 
     @MOVES_SERVICE.handler
     async def on_moved(self, peer: str, notice: MoveNotice) -> bool:
-        """Let a new file's exclusions apply like the old one's. Any hospital could name it in a search's answer too."""
+        """Apply a new chart's exclusions like the old one's. Any hospital could also report it as a match."""
         if peer not in self._search.hospitals() or not await self._context.catch_up(notice.height):
             return False
         return isinstance(PEOPLE.get(self._context.state, notice.new), Patient) and await self._note_move(notice)
@@ -159,13 +162,13 @@ class Namesakes(Follower[bytes]):
         try:
             await in_thread(self._files.note_move, notice.old, notice.new)
         except VaultError as error:
-            log.error("the new file of a namesake cannot be stored: %s", error)
+            log.error("the new chart of a possible patient match cannot be stored: %s", error)
             return False
         self.on_found()
         return True
 
     async def _compare(self, patient: bytes, silent: set[str]) -> bool:
-        """Ask about one file, except the hospitals that were ``silent`` in this round. Return whether all answered."""
+        """Ask about one chart, except the hospitals that were ``silent`` in this round. Return whether all answered."""
         search = (await in_thread(self._files.relations, patient, reads_only=True)).search
         if search is None:
             return True
@@ -193,7 +196,7 @@ class Namesakes(Follower[bytes]):
         return not left
 
     async def _ask(self, member: str, request: NamesakeRequest) -> Sequence[bytes] | None:
-        """Return the files that fit at a hospital; None if it does not say."""
+        """Return the matching charts at a hospital; None if it does not say."""
         context = self._context
         try:
             if member == context.member:
@@ -201,8 +204,8 @@ class Namesakes(Follower[bytes]):
             else:
                 answer = await NAMESAKES_SERVICE.request(context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
-            log.debug("%s has not compared a file without a key: %s", member, error)
-            # Release 0.6.0 cannot compare. It must not keep all sensitive records of such files closed.
+            log.debug("%s has not compared an unclaimed chart: %s", member, error)
+            # Release 0.6.0 cannot compare. It must not keep all sensitive records of such charts blocked.
             return () if str(error) == NO_SUCH_SERVICE else None
         if answer is None or not await context.catch_up(answer.height):
             return None
@@ -229,14 +232,14 @@ class Namesakes(Follower[bytes]):
                 if self.send_notice:
                     await self.send_notice(did, peer)
         except VaultError as error:
-            log.error("a question of %s about a file without a key cannot be answered: %s", peer, error)
+            log.error("cannot answer the request of %s to match an unclaimed chart: %s", peer, error)
             return None
         if found:
             self.on_found()
         return NamesakeAnswer(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
 
     def _note_namesake(self, patients: Iterable[bytes], member: str, file: bytes) -> None:
-        """Tell patients with a key of a member's file. Store it for the others: it may be newer than their search."""
+        """Tell patients with a key of a member's chart. Store it for the others: it may be newer than their search."""
         state = self._context.state
         person = PEOPLE.get(state, file)
         for did in patients:

@@ -1,7 +1,7 @@
 """Stores which patients the EHR protects, and which were forgotten, so that no search or export registers them.
 
-Both are marks on the hospital's numbers, because such a patient may have neither a file nor a name here.
-``node.hospital.people.patient_erasure`` has the other members keep the marks, so that they outlast the disk.
+Both are flags on the hospital's MRNs, because such a patient may have neither a chart nor a name here.
+``node.hospital.people.patient_erasure`` has the other members keep the flags, so that they outlast the disk.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -29,7 +29,7 @@ _FROM = " from "
 
 
 class Mark(NamedTuple):
-    """The last change of one reason to protect a number. Each reason has its own source, which alone can end it."""
+    """The last change of one reason to protect an MRN. Each reason has its own source, which alone can end it."""
 
     number: str
     reason: str
@@ -38,22 +38,22 @@ class Mark(NamedTuple):
 
 
 def marks_of_ehr(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
-    """Return what a person's current Patient resources in the EHR say."""
+    """Return the protection flags that a person's current Patient resources in the EHR set or clear."""
     return {_LABELLED: not LABELS.isdisjoint(security_labels(patients))}
 
 
 def marks_of_delivery(patients: Iterable[dict[str, Any]]) -> dict[str, bool]:
-    """Return what delivered Patient resources say. Most senders know no labels, so their absence ends nothing."""
+    """Return the flags in delivered Patient resources. Most senders omit labels, so absence clears nothing."""
     codes = security_labels(patients)
     return {_DELIVERED: bool(codes & LABELS)} if codes & (LABELS | _ORDINARY_LABELS) else {}
 
 
 class Protections:
-    """The marks at one hospital. The methods that are not async block on the disk.
+    """The protection flags at one hospital. The methods that are not async block on the disk.
 
     Attributes:
         policy: the setting ``source.protected_patients``.
-        on_change: called after ``learn`` has changed a mark.
+        on_change: called after ``learn`` has changed a flag.
     """
 
     _changing = Lock()
@@ -67,7 +67,7 @@ class Protections:
         self.on_change: Callable[[], None] = lambda: None
 
     def policy_for(self, numbers: Iterable[str]) -> ProtectionPolicy:
-        """Return what the hospital has decided for the patient with some numbers; ``open`` if nothing protects them."""
+        """Return what the hospital has decided for the patient with these MRNs; ``open`` if nothing protects them."""
         return self.policy if self.policy != "open" and self._reasons(numbers) - _NO_PROTECTIONS else "open"
 
     def was_forgotten(self, numbers: Iterable[str]) -> bool:
@@ -79,33 +79,33 @@ class Protections:
         self.note(numbers, {_FORGOTTEN: True})
 
     def has_moved_objection(self, numbers: Iterable[str]) -> bool:
-        """Tell whether one of some numbers has left a file to which its patient had objected."""
+        """Tell whether one of these MRNs has left a chart to which its patient had objected."""
         return _MOVED_OBJECTION in self._reasons(numbers)
 
     async def note_moved_objection(self, number: str) -> None:
-        """Store that a number leaves a file to which its patient has objected."""
+        """Store that an MRN leaves a chart to which its patient has objected."""
         await self.learn([number], {_MOVED_OBJECTION: True})
 
     async def pass_on(self, old: str, new: str, origin: str) -> None:
-        """Give a number the protections of another one. Those with an ``origin`` can be taken back."""
+        """Give an MRN the protections of another one. Those with an ``origin`` can be taken back."""
         reasons = await in_thread(self._reasons, [old]) - (_NO_PROTECTIONS if origin else {_FORGOTTEN})
         await self.learn(
             [new], {each.partition(_FROM)[0] + _FROM + origin if origin else each: True for each in reasons}
         )
 
     async def take_back(self, number: str, origin: str) -> None:
-        """End the protections that a number has got from an origin."""
+        """End the protections that an MRN has got from an origin."""
         reasons = await in_thread(self._reasons, [number])
         await self.learn([number], {each: False for each in reasons if each.endswith(_FROM + origin)})
 
     async def learn(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> None:
-        """Set or end marks, and have the other members told."""
+        """Set or end flags, and have the other members told."""
         has_changed = await in_thread(self.note, numbers, marks) if marks else False
         if has_changed:
             self.on_change()
 
     def note(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> bool:
-        """Set or end marks, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""
+        """Set or end flags, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""
         added, ended = ({mark for mark, is_set in marks.items() if is_set == wanted} for wanted in (True, False))
         changes = list[Mark]()
         with self._changing:
@@ -120,20 +120,20 @@ class Protections:
         return bool(changes)
 
     def merge(self, told: Iterable[Mark]) -> list[Mark]:
-        """Store the marks that are newer than the stored ones. Return the stored protections that are not among them.
+        """Store the flags that are newer than the stored ones. Return the stored protections that are not among them.
 
         The order in which they have arrived does not matter.
         """
         given = {*told}
         with self._changing:
             for each in given - {*self._all()}:
-                # A damaged row keeps its patient's records closed, and must not cost the others their marks.
+                # A damaged row keeps its patient's records closed, and must not cost the others their flags.
                 with suppress(RowDamagedError, DataKeyDamagedError):
                     self._keep([each])
             return [each for each in self._all() if each not in given and each.reason != _FORGOTTEN]
 
     def adopt(self, old: DataKeys, renamed: Callable[[str], str]) -> None:
-        """Add a predecessor's marks. ``renamed`` returns what one of its numbers is called here."""
+        """Add a predecessor's flags. ``renamed`` returns what one of its MRNs is called here."""
         for each in Protections(old)._all():
             if each.is_set:
                 self.note([renamed(each.number)], {each.reason: True})
@@ -155,7 +155,7 @@ class Protections:
         return (each for _, row in self._rows.items() for each in msgspec.msgpack.decode(row, type=list[Mark]))
 
     def _read(self, number: str) -> list[Mark]:
-        """Return the marks of each number that has this value."""
+        """Return the flags of each MRN that has this value."""
         row = self._rows.get(self._name(number))
         return msgspec.msgpack.decode(row, type=list[Mark]) if row else []
 
@@ -168,6 +168,6 @@ def _has_system(number: str) -> bool:
 
 
 def _has_same_system(number: str, other: str) -> bool:
-    """A number that was typed without a system may be of any."""
+    """An MRN that was typed without a system may be of any."""
     systems = {number.rpartition("|")[0], other.rpartition("|")[0]}
     return len(systems) == 1 or DESK_SYSTEM in systems

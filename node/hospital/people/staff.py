@@ -168,7 +168,7 @@ class Staff(Follower[str]):
             if not isinstance(person, Practitioner):
                 raise StaffError("identity.not_practitioner", "a staff list names practitioners only")
             if not acts_for(member, person.member, state):
-                raise StaffError("identity.other_member", f"{person.member} enrolled them, not {member}")
+                raise StaffError("identity.other_member", f"{person.member} enrolled this person, not {member}")
         return await self._store(hospital, contact, names)
 
     def about_study(self, study: bytes, member: str) -> dict[str, str | None]:
@@ -237,8 +237,8 @@ class Staff(Follower[str]):
                 await in_thread(self._folder.write, peer, kept.signed)
                 self._kept[peer] = kept
         except (PeerUnreachableError, DecodeError, SignatureError) as error:
-            # It may be offline, run an older program, or have a new service key that this ledger does not know yet.
-            log.debug("%s gave no staff list: %s", peer, error)
+            # It may be offline, run an older release, or have a new service key that this ledger does not know yet.
+            log.debug("%s sent no staff list: %s", peer, error)
             return False
         except VaultError as error:
             log.warning("the staff list of %s cannot be stored: %s", peer, error)

@@ -108,7 +108,7 @@ class TombstoneExchange(Follower[str]):
         # Attack: a member invents a tombstone, so that this hospital forgets a patient.
         own = [*filter(self._is_own, returned)]
         if len(own) < len(returned):
-            log.warning("other members have sent %d tombstones that do not open here", len(returned) - len(own))
+            log.warning("other members have sent %d tombstones that cannot be decrypted here", len(returned) - len(own))
         self._file.add(self._context.member, own)
         return bool(own)
 
@@ -127,7 +127,9 @@ class TombstoneExchange(Follower[str]):
             return theirs is not None
 
         if silent := sorted(await unfinished_of(self._others(), ask)):
-            log.warning("these members did not say whom %s has forgotten: %s", predecessor, ", ".join(silent))
+            log.warning(
+                "these members did not send the patient erasure tombstones of %s: %s", predecessor, ", ".join(silent)
+            )
         return found
 
     @TOMBSTONES_SERVICE.handler

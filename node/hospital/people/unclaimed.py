@@ -1,7 +1,7 @@
 """Registers patients who have no key, and stores their objections and the checks of their identity.
 
-Such a file is *unclaimed* until its patient comes to the desk with a key. The key that signs the registration can sign
-nothing else (docs/spec/unclaimed.md).
+Their chart is *unclaimed* until they come to the registration desk with a key. The key that signs the registration can
+sign nothing else (docs/spec/unclaimed.md).
 """
 
 import hmac
@@ -70,9 +70,10 @@ class PatientFile(NamedTuple):
 
 
 class Objection(msgspec.Struct, frozen=True):
-    """The patient with a ``number`` wants no file without a key. ``cause`` says who noted that, and when.
+    """The patient with the MRN ``number`` opts out of an unclaimed chart.
 
-    If a merge has passed it on, ``origin`` is the plain number of the patient who has objected.
+    ``cause`` says who recorded that, and when. If a merge has copied the objection, ``origin`` is the normalised MRN of
+    the patient who has objected.
     """
 
     number: str
@@ -94,7 +95,7 @@ class IdentityCheck(msgspec.Struct, frozen=True):
 
 
 def _may_be_same(number: str, other: str) -> bool:
-    """Tell whether two numbers differ only in their spelling, or in that one was typed without a system."""
+    """Tell whether two MRNs differ only in their spelling, or in that one was typed without a system."""
     systems = {number.rpartition("|")[0], other.rpartition("|")[0]}
     is_typed = DESK_SYSTEM in systems and "" not in systems
     return plain_number(number) == plain_number(other) and (len(systems) == 1 or is_typed)
@@ -115,17 +116,17 @@ class Objections:
         self._protections = Protections(data_keys)
 
     def find(self, numbers: Sequence[str]) -> Objection | None:
-        """Return an objection of the patient with these numbers."""
+        """Return an objection of the patient with these MRNs."""
         found = (each for number in numbers for each in self._near(number) if _may_be_same(number, each.number))
         return next(found, None)
 
     def to_file(self, state: StateReader, did: bytes, numbers: Sequence[str]) -> Objection | None:
-        """Return the objection to a file with these numbers. It began without a key, or replaces one that did."""
+        """Return the objection to a chart with these MRNs. It began without a key, or replaces one that did."""
         may_have_one = began_without_key(state, did) or self._protections.has_moved_objection(numbers)
         return self.find(numbers) if may_have_one else None
 
     def add(self, objection: Objection) -> None:
-        """Store an objection. If the number has one, the earlier one stays."""
+        """Store an objection. If the MRN has one, the earlier one stays."""
         with self._changing:
             near = self._near(objection.number)
             if all(each.number != objection.number for each in near):
@@ -170,7 +171,7 @@ class Objections:
 
 
 class IdentityChecks:
-    """Who has checked the people who got an unclaimed file at this hospital. All methods block on the disk."""
+    """Who has checked the people who got an unclaimed chart at this hospital. All methods block on the disk."""
 
     def __init__(self, data_keys: DataKeys) -> None:
         """Store them with the data keys, so that every backup has them."""
@@ -200,7 +201,7 @@ def _seed_keys(data_keys: DataKeys) -> list[bytes]:
 
 
 def adopt_desk_notes(old: DataKeys, own: DataKeys, renamed: Callable[[str], str]) -> None:
-    """Add a predecessor's objections, checks and marks. ``renamed`` returns what one of its numbers is called."""
+    """Add a predecessor's objections, checks and flags. ``renamed`` returns what one of its MRNs is called."""
     objections, old_checks, checks = Objections(own), IdentityChecks(old), IdentityChecks(own)
     for objection in Objections(old).all():
         objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
@@ -212,7 +213,7 @@ def adopt_desk_notes(old: DataKeys, own: DataKeys, renamed: Callable[[str], str]
 
 
 class Registrar:
-    """Finds the file of a hospital's patient, and registers one without a key if there is none."""
+    """Finds the chart of a hospital's patient, and registers one without a key if there is none."""
 
     def __init__(
         self,
@@ -239,15 +240,15 @@ class Registrar:
     async def register(
         self, numbers: Sequence[str], person: Demographics, timeout_s: float = COMMIT_TIMEOUT_S
     ) -> PatientFile:
-        """Return the file of the patient with these numbers (``system|value``), and register it if there is none.
+        """Return the chart of the patient with these MRNs (``system|value``), and register it if there is none.
 
-        A patient gets one file, also if requests run at the same time, or the node is killed. A file that exists is
+        A patient gets one chart, even if requests run at the same time, or the node is killed. A chart that exists is
         returned whatever the setting is. If it began without a key and its patient has objected, it is refused.
 
         Raises:
             RegistrationError: the code is ``registration.off``, ``.version``, ``.objected``, ``.incomplete``,
                 ``patient.another``, ``.unconfirmed``, ``.protected``, or the ledger's.
-            VaultError: the node cannot read or store the numbers.
+            VaultError: the node cannot read or store the MRNs.
         """
         async with self._changing:
             numbers = await in_thread(self._with_spellings, numbers, person)
@@ -258,7 +259,7 @@ class Registrar:
                 return PatientFile(did, is_new=False)
             self._require_possible(person)
             if await in_thread(self.protections.policy_for, numbers) == "closed":
-                raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no file without a key")
+                raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no unclaimed chart")
             seed = await in_thread(self._seed_for, numbers, person)
         await self._commit(seed, timeout_s)
         async with self._changing:
@@ -271,7 +272,7 @@ class Registrar:
         return PatientFile(did, is_new=owner is None)
 
     async def recover(self, number: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
-        """Give an unused number back to its file without a key, if a restoration has parted them. Return that file."""
+        """Link an unused MRN to its unclaimed chart again, if a restore has lost the link. Return that chart."""
         if not self.is_on or number.startswith("|"):
             return None
         async with self._changing:
@@ -285,7 +286,7 @@ class Registrar:
         return did
 
     async def register_in_place_of(self, wrong: bytes) -> bytes:
-        """Return a file without a key for the patient whose file somebody else has claimed. It has no number yet.
+        """Return an unclaimed chart for the patient whose chart somebody else has claimed. It has no MRN yet.
 
         Raises the same errors as ``register``.
         """
@@ -342,7 +343,7 @@ class Registrar:
             self._names.learn(did, self._numbers.numbers_of(did), person)
 
     async def lacks_check(self, call: Transaction) -> bool:
-        """Tell whether a call gives an unclaimed file to somebody whom nobody here has checked in the last hour.
+        """Tell whether a transaction gives an unclaimed chart to somebody not identified here in the last hour.
 
         That is a claim, or the appointment of a guardian by this hospital alone.
         """
@@ -359,14 +360,14 @@ class Registrar:
         return not any(each.key == key and each.cause.time_ms >= since_ms for each in checks)
 
     async def has_objected(self, did: bytes) -> bool:
-        """Tell whether a patient has closed their file, or has objected here to one that began without a key."""
+        """Tell whether a patient has closed their chart, or has objected here to one that began without a key."""
         state = self._context.state
         return await self.is_closed(did) or await in_thread(
             lambda: self.objections.to_file(state, did, self._numbers.numbers_of(did)) is not None
         )
 
     async def keep_objections(self, moving: Sequence[str]) -> None:
-        """Let the objections under some numbers also close the file that is about to get them, with their records."""
+        """Apply the objections under some MRNs to the chart that is about to get them, with their records."""
         for number in moving:
             if await in_thread(self._closes_its_file, number):
                 await self.protections.note_moved_objection(number)
@@ -376,13 +377,13 @@ class Registrar:
         return did is not None and self.objections.to_file(self._context.state, did, [number]) is not None
 
     async def is_closed(self, did: bytes) -> bool:
-        """Tell whether a patient has closed this file, or one that they have linked with it."""
+        """Tell whether a patient has closed this chart, or one that they have linked with it."""
         state = self._context.state
         files, _ = await in_thread(OtherFiles(self._data_keys).linked, state, did, reads_only=True)
         return any(is_closed_by_patient(state, each) for each in files)
 
     async def lacks_tombstones(self) -> bool:
-        """Wait briefly. Tell whether the home may still not know of an objection, a protection or a moved number.
+        """Wait briefly. Tell whether the home may still not know of an objection, a protection or a moved MRN.
 
         That can be so after any start: nothing in a home shows that its machine was rolled back.
         """
@@ -392,7 +393,7 @@ class Registrar:
         return waiting.cancelled_caught or self._names.are_withheld
 
     async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
-        """Refuse a permit while a restored home may lack the objection or the protection that closes its file.
+        """Refuse a permit while a restored home may lack the objection or the protection that blocks its chart.
 
         Raises:
             WithheldError: the reader may ask again.
@@ -416,16 +417,16 @@ class Registrar:
         return RegistrationError("registration.version", detail) if detail else None
 
     def _too_old(self) -> str:
-        # Under older rules, nobody could ever claim the file.
+        # Under older rules, nobody could ever claim the chart.
         if (version := version_in_force(self._context.state)) < SINCE_VERSION:
             return f"patients without a key need protocol version {SINCE_VERSION}, and the network follows {version}"
         return ""
 
     def _with_spellings(self, numbers: Sequence[str], person: Demographics) -> list[str]:
-        """Return the numbers that identify the patient, and those under which the desk has typed the same person."""
+        """Return the MRNs that identify the patient, and those under which the desk has typed the same person."""
         own, traits = self._numbers.identifying(numbers), traits_of([person.resource()])
         if all(each.startswith("|") for each in own):
-            raise RegistrationError("registration.incomplete", "the patient has no number that identifies them here")
+            raise RegistrationError("registration.incomplete", "the patient has no MRN that identifies them here")
         typed = (
             other
             for number in own
@@ -439,7 +440,7 @@ class Registrar:
     def _owner(self, numbers: Sequence[str]) -> bytes | None:
         owners = set(filter(None, (self._numbers.owner(each) for each in numbers if not each.startswith("|"))))
         if len(owners) > 1:
-            raise RegistrationError("patient.another", "these numbers belong to different patients here")
+            raise RegistrationError("patient.another", "these MRNs belong to different patients here")
         return next(iter(owners), None)
 
     def _require_no_objection(self, numbers: Sequence[str], did: bytes | None) -> None:
@@ -449,17 +450,17 @@ class Registrar:
             if did
             else objections.find(numbers)
         ):
-            raise RegistrationError(OBJECTED, "the patient has objected to a file without a key")
+            raise RegistrationError(OBJECTED, "the patient has objected to an unclaimed chart")
 
     def _require_possible(self, person: Demographics) -> None:
         if obstacle := self.obstacle():
             raise obstacle
         if not (person.name and person.birth_date):
-            detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the file"
+            detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the chart"
             raise RegistrationError("registration.incomplete", detail)
 
     def _seed_for(self, numbers: Sequence[str], person: Demographics | None = None) -> bytes:
-        """Return the key of a pending registration, or store a new one. It is on the disk before a call is sent."""
+        """Return the key of a pending registration, or store a new one. It is stored before the submission."""
         names = [_PENDING + each.encode() for each in numbers if not each.startswith("|")]
         seed = next(filter(None, map(self._data_keys.find_known, names)), None)
         seed = seed or (self._derived_seed(numbers, person) if person else None) or random(32)
@@ -468,10 +469,10 @@ class Registrar:
         return seed
 
     def _derived_seed(self, numbers: Sequence[str], person: Demographics) -> bytes | None:
-        """Return the key that a restored home computes again, so that it finds a file that is newer than its backup.
+        """Return the key that a restored home computes again, so that it finds a chart that is newer than its backup.
 
-        A successor finds its predecessors' files in the same way.
-        Return None if that file has another number, or was claimed: the home may have lost that the claim was wrong.
+        A successor finds its predecessors' charts in the same way.
+        Return None if that chart has another MRN, or was claimed: the home may have lost that the claim was wrong.
         """
         number = next(each for each in numbers if not each.startswith("|"))
         given = plain_words(person.given)[:1]
@@ -500,14 +501,14 @@ class Registrar:
             raise RegistrationError(*refusal, is_passing=True)
 
     async def _link(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
-        """Give a file the numbers that it lacks, and remove the key of its registration. Each step can be repeated."""
+        """Give a chart the MRNs that it lacks, and remove the key of its registration. Each step can be repeated."""
         pending = await in_thread(self._pending, numbers)
         new = await in_thread(lambda: [each for each in numbers if self._numbers.owner(each) is None])
         if not (pending or new):
             return
         traits = traits_of([person.resource()])
         if differences := await self._numbers.differences(did, numbers, traits):
-            detail = f"this hospital knows the patient's number with another {' and '.join(differences)}"
+            detail = f"this hospital knows the patient's MRN with another {' and '.join(differences)}"
             raise RegistrationError("patient.unconfirmed", detail)
         await self._numbers.remember(did, new, None)
         await self._numbers.learn(did, numbers, traits)

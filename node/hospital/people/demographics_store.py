@@ -1,0 +1,347 @@
+"""Stores patients' names, birth dates and addresses, encrypted, beside the data keys. The ledger has none.
+
+They are stored by MRN, so a patient needs no key for this. Indexes are written first and may list too many MRNs, so a
+crash loses nobody. All methods block on the disk.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from datetime import UTC, date, datetime
+from threading import RLock, local
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from node.formats.fhir.patient_matching import Demographics, number_to_show, traits_of
+from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers, load_patient_value
+from node.hospital.vault.data_keys import DataKeys
+from node.hospital.vault.errors import VaultUnreachableError
+
+_FIRST_BIRTH = date(1900, 1, 1)
+_SYSTEMS_MAX = 32
+_SYSTEMS = b"systems of numbers"
+_PATTERNS_MAX = 32
+_PATTERNS = b"patterns of numbers"
+"""Lists how the numbers of imported tables are written: ``urn:north|P-00000`` for ``urn:north|P-04711``."""
+_PATTERNED = re.compile(r"(.+\|[^0-9|]{0,3})([0-9]{1,20})")
+
+
+class NamedPatient(NamedTuple):
+    """A patient of this hospital. ``did`` is None if they have no key; ``person`` is empty if no name is known."""
+
+    did: bytes | None
+    numbers: tuple[str, ...]
+    person: Demographics
+
+    @property
+    def number(self) -> str:
+        """The MRN that lists show."""
+        return number_to_show(self.numbers)
+
+
+class _Entry(msgspec.Struct, frozen=True):
+    """What is stored under an MRN.
+
+    Attributes:
+        revision: of a patient's entries, the one with the highest revision counts.
+        typed_for: the patient for whom somebody typed this number, until a file confirms the name. If the number moves
+            to another patient, it was a typing error, and the name does not move with it.
+    """
+
+    person: Demographics
+    revision: int
+    typed_for: bytes = b""
+
+
+class _Batch(local):
+    """The indexes that this thread has read or changed while it stores many patients, and the names of the changed."""
+
+    lists: dict[bytes, list[str]] | None = None
+    changed: set[bytes]
+
+
+class PatientNames:
+    """Stores patients' demographics, and finds patients by MRN, birth date or family name.
+
+    Attributes:
+        are_withheld: set while a restored home may have names that were forgotten. Reading one then fails.
+        additions, removals: count the changes since the start, for those who keep names in memory.
+    """
+
+    are_withheld = False
+    additions = removals = 0
+
+    def __init__(self, data_keys: DataKeys, numbers: PatientNumbers, system: str = "") -> None:
+        """``system`` is that of the MRNs which people type without one."""
+        self._data_keys = data_keys
+        self._numbers = numbers
+        self._system = system
+        self._changing = RLock()
+        self._batch = _Batch()
+
+    def by_number(self, number: str) -> NamedPatient | None:
+        """Return the patient with a ``system|value``; None if this hospital does not know the MRN."""
+        if did := self._numbers.owner(number):
+            numbers = tuple(dict.fromkeys((number, *self._numbers.numbers_of(did))))
+            return NamedPatient(did, numbers, self._newest(numbers).person)
+        entry = self._entry(number)
+        return None if entry is None else NamedPatient(None, (number,), entry.person)
+
+    def by_did(self, did: bytes) -> NamedPatient | None:
+        """Return the patient with a DID; None if they have no MRN here."""
+        numbers = self._numbers.numbers_of(did)
+        return NamedPatient(did, tuple(numbers), self._newest(numbers).person) if numbers else None
+
+    def by_typed_number(self, typed: str) -> list[NamedPatient]:
+        """Return the patients with an MRN. It needs no system; case, separators and leading zeros do not count."""
+        return self._patients([typed] if "|" in typed else self._with_value(typed))
+
+    def by_birth_date(self, day: str) -> list[NamedPatient]:
+        """Return the patients who were born on a day, and those of whom only its month or year is known."""
+        dates = (day, day[:7], day[:4])
+        numbers = [number for each in dates for number in self._listed(_index("born", each))]
+        found = self._patients(sorted(numbers, key=lambda each: not each.startswith(f"{self._system}|")))
+        return [each for each in found if each.person.birth_date in dates]
+
+    def by_family_word(self, word: str) -> list[NamedPatient]:
+        """Return the patients who have or had a family name, given as one of ``Demographics.family_words``."""
+        found = self._patients(self._listed(_index("named", word)))
+        return [each for each in found if word in each.person.family_words]
+
+    def whole_number(self, typed: str) -> str:
+        """Return a typed MRN as ``system|value``."""
+        if "|" in typed:
+            return typed
+        known = [each for each in self._with_value(typed) if self.by_number(each)]
+        own = [each for each in known if not self._system or each.startswith(f"{self._system}|")]
+        return own[0] if len(own) == 1 else f"{self._system or DESK_SYSTEM}|{typed}"
+
+    def is_typed(self, number: str) -> bool:
+        """Tell whether an MRN was typed for its patient, and no file has confirmed it."""
+        entry = self._entry(number)
+        return bool(entry and entry.typed_for)
+
+    def learn(self, did: bytes, numbers: Sequence[str], stated: Demographics) -> None:
+        """Add what a file says of a patient, under those of its MRNs that are theirs."""
+        with self._changing:
+            own = [each for each in numbers if self._numbers.owner(each) == did]
+            newest = self._newest(self._numbers.numbers_of(did) + own)
+            person = newest.person.updated(stated)
+            entry = _Entry(person, newest.revision + (person != newest.person))
+            for number in own:
+                self._keep(number, entry)
+
+    def note_death(self, did: bytes, death: str) -> None:
+        """Store what the EHR says now of a patient's death. Nothing is stored of one whose name is forgotten."""
+        with self._changing:
+            known = self.by_did(did)
+            if known and known.person.name and death != known.person.death and (death or known.person.has_died):
+                self.learn(did, known.numbers, replace(known.person, death=death or "no"))
+
+    def state(self, number: str, person: Demographics, *, is_new_link: bool = False) -> None:
+        """Store what somebody has typed. It replaces what was known of the patient."""
+        with self._changing, self._data_keys.store.together():
+            known = self.by_number(number)
+            newest = self._newest(known.numbers if known else ())
+            typed_for = known.did if known and (is_new_link or self.is_typed(number)) else None
+            self._keep(number, _Entry(person, newest.revision + 1, typed_for or b""))
+
+    def import_all(self, rows: Sequence[tuple[str, Demographics]]) -> list[str]:
+        """Add what a table says of some MRNs, in one transaction. Return those that are known as other people's."""
+        with self._changing, self._data_keys.store.together():
+            lists = self._batch.lists = {}
+            self._batch.changed = set()
+            try:
+                refused = [number for number, person in rows if not self._import(number, person)]
+            finally:
+                self._batch.lists = None
+            for index in self._batch.changed:
+                self._keep_list(index, lists[index])
+        return refused
+
+    def _import(self, number: str, stated: Demographics) -> bool:
+        self.require_shown()
+        # Most rows are of patients without a key, and new or unchanged. Two reads decide that.
+        before, is_keyless = self._stored(number), self._numbers.owner(number) is None
+        if is_keyless and (before is None or before.typed_for):
+            self._replace(number, before, _Entry(stated, 1))
+        elif is_keyless and before and before.person == stated:
+            return True
+        elif (known := self.by_number(number)) and stated != known.person:
+            if traits_of([known.person.resource()]).differences(traits_of([stated.resource()])):
+                return False
+            if (person := known.person.updated(stated)) != known.person:
+                self.state(number, person)
+        return True
+
+    def numbers_to_forget(self, did: bytes, numbers: Iterable[str]) -> list[str]:
+        """Return a patient's MRNs, with the given ones. In an older backup, one of those may be somebody else's."""
+        own = self._numbers.numbers_of(did) if did else []
+        return [*{*own, *(each for each in numbers if self._numbers.owner(each) in (None, did))}]
+
+    def stored(self, numbers: Iterable[str]) -> list[Demographics]:
+        """Return what ``forget`` would remove."""
+        return [each.person for each in map(self._stored, numbers) if each]
+
+    def forget(self, numbers: Iterable[str]) -> None:
+        """Remove the names, birth dates and addresses under these MRNs, and their digests."""
+        with self._changing:
+            for number in numbers:
+                if entry := self._stored(number):
+                    for index in _indexes(entry.person):
+                        self._unlist(index, number)
+                self._numbers.forget_traits(number)
+                self._data_keys.forget_known(_index("person", number))
+                if self._numbers.owner(number) is None:
+                    self._unlist(_value_index(number), number)
+                self.removals += 1
+
+    def adopted_number(self, old: "PatientNames", member: str, number: str) -> str:
+        """Return what an MRN of the predecessor ``member`` is called here.
+
+        It gets the member's name if it has no system of its own, or if it belongs to somebody else here.
+        """
+        system, _, value = number.rpartition("|")
+        if system in ("", DESK_SYSTEM):
+            return f"{DESK_SYSTEM}:{member}{'' if system else ':id'}|{value}"
+        here, there = self.by_number(number), old.by_number(number)
+        is_same = here and there and (here.did == there.did if here.did and there.did else here.person == there.person)
+        return number if here is None or is_same else f"{DESK_SYSTEM}:{member}:{number}"
+
+    def adopt_patient(self, old: "PatientNames", member: str, did: bytes) -> None:
+        """Add a patient's MRNs and name from a predecessor. A name that is known here stays."""
+        if found := old.by_did(did):
+            self._adopt(old, member, found)
+
+    def adopt_keyless(self, old: "PatientNames", member: str, now_ms: int) -> None:
+        """Add a predecessor's patients who have no key. Only the index of birth dates can list them."""
+        for born in _birth_dates(now_ms) if old._listed(_SYSTEMS) else ():
+            for found in old._patients(old._listed(_index("born", born))):
+                if found.did is None:
+                    self._adopt(old, member, found)
+
+    def _adopt(self, old: "PatientNames", member: str, found: NamedPatient) -> None:
+        with self._changing:
+            for number in found.numbers:
+                renamed = self.adopted_number(old, member, number)
+                if found.did:
+                    self._numbers.adopt(old._numbers, found.did, number, renamed, traits_of([found.person.resource()]))
+                known = self.by_number(renamed)
+                newest = self._newest(known.numbers if known else ())
+                if self._entry(renamed) is None:
+                    self._keep(renamed, newest if newest.person != Demographics() else _Entry(found.person, 1))
+
+    def _with_value(self, typed: str) -> list[str]:
+        # Earlier releases stored numbers without an index.
+        systems = (self._system, *self._listed(_SYSTEMS))
+        exact = [f"{system}|{typed.strip()}" for system in systems if system]
+        plain = plain_number(typed)
+        by_pattern = (each for p in self._listed(_PATTERNS) if plain_number(each := _in_pattern(p, plain)) == plain)
+        return list(dict.fromkeys((*exact, *self._listed(_value_index(typed)), *by_pattern)))
+
+    def _patients(self, numbers: Iterable[str]) -> list[NamedPatient]:
+        found: dict[bytes | str, NamedPatient] = {}
+        for number in numbers:
+            if self._numbers.owner(number) not in found and (patient := self.by_number(number)):
+                found[patient.did or number] = patient
+        return list(found.values())
+
+    def _newest(self, numbers: Iterable[str]) -> _Entry:
+        entries = filter(None, map(self._entry, numbers))
+        return max(entries, key=lambda each: each.revision, default=_Entry(Demographics(), 0))
+
+    def require_shown(self) -> None:
+        """Raise ``VaultUnreachableError`` while a name may be a forgotten one, or an MRN may have moved."""
+        if self.are_withheld:
+            raise VaultUnreachableError(
+                "this node was restored, and shows no names until it has fetched its patient erasures from its peers"
+            )
+
+    def _stored(self, number: str) -> _Entry | None:
+        return load_patient_value(self._data_keys, _index("person", number), _Entry)
+
+    def _entry(self, number: str) -> _Entry | None:
+        self.require_shown()
+        entry = self._stored(number)
+        return None if entry and entry.typed_for not in (b"", self._numbers.owner(number)) else entry
+
+    def _keep(self, number: str, entry: _Entry) -> None:
+        self._replace(number, self._stored(number), entry)
+
+    def _replace(self, number: str, before: _Entry | None, entry: _Entry) -> None:
+        if entry == before:
+            return
+        self.additions += 1
+        if system := number.rpartition("|")[0]:
+            self._index_value(number)
+            if len(self._listed(_SYSTEMS)) < _SYSTEMS_MAX:
+                self._list(_SYSTEMS, system)
+        indexes = _indexes(entry.person)
+        for index in indexes:
+            self._list(index, number)
+        if before or entry.person != Demographics():
+            self._data_keys.keep_known(_index("person", number), msgspec.msgpack.encode(entry))
+        for index in _indexes(before.person) - indexes if before else ():
+            self._unlist(index, number)
+
+    def _index_value(self, number: str) -> None:
+        """Index an MRN for typed searches. A table's MRNs share a few patterns, which saves a row for each."""
+        if self._batch.lists is not None and (found := _PATTERNED.fullmatch(number)):
+            pattern, known = found[1] + "0" * len(found[2]), self._listed(_PATTERNS)
+            if pattern in known or len(known) < _PATTERNS_MAX:
+                self._list(_PATTERNS, pattern)
+                return
+        self._list(_value_index(number), number)
+
+    def _listed(self, index: bytes) -> list[str]:
+        lists = {} if self._batch.lists is None else self._batch.lists
+        if index not in lists:
+            lists[index] = load_patient_value(self._data_keys, index, list[str]) or []
+        return lists[index]
+
+    def _list(self, index: bytes, text: str) -> None:
+        if text not in (listed := self._listed(index)):
+            self._keep_list(index, [*listed, text])
+
+    def _unlist(self, index: bytes, text: str) -> None:
+        self._keep_list(index, [each for each in self._listed(index) if each != text])
+
+    def _keep_list(self, index: bytes, texts: list[str]) -> None:
+        if self._batch.lists is not None:
+            self._batch.lists[index] = texts
+            self._batch.changed.add(index)
+        elif texts:
+            self._data_keys.keep_known(index, msgspec.msgpack.encode(texts))
+        else:
+            self._data_keys.forget_known(index)
+
+
+def _birth_dates(now_ms: int) -> Iterable[str]:
+    """Return each day, month and year in which a patient can have been born."""
+    tomorrow = datetime.fromtimestamp(now_ms / 1000, UTC).toordinal() + 1
+    days = (date.fromordinal(each).isoformat() for each in range(_FIRST_BIRTH.toordinal(), tomorrow + 1))
+    return dict.fromkeys(each for day in days for each in (day, day[:7], day[:4]))
+
+
+def _index(kind: str, text: str) -> bytes:
+    return f"{kind} {text}".encode()
+
+
+def plain_number(number: str) -> str:
+    """Return an MRN without its system, letter case, separators and leading zeros."""
+    return re.sub(r"[\W_]", "", number.rpartition("|")[2].casefold()).lstrip("0")
+
+
+def _in_pattern(pattern: str, plain: str) -> str:
+    start = pattern.rstrip("0")
+    return start + plain.removeprefix(plain_number(start)).zfill(len(pattern) - len(start))
+
+
+def _value_index(number: str) -> bytes:
+    return _index("value", plain_number(number))
+
+
+def _indexes(person: Demographics) -> set[bytes]:
+    born = {_index("born", person.birth_date)} if person.birth_date else set()
+    return born | {_index("named", word) for word in person.family_words}

@@ -1,0 +1,458 @@
+"""Lets clinicians find patients, and learn the names of those whom they treat.
+
+Nobody can list patients: a search needs an MRN, or a name and a birth date. In an emergency the other hospitals are
+asked too. Each hospital logs a search before it responds.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import UTC, date, datetime
+from typing import Annotated, Protocol
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from caretrace.keys.did import encode_did
+from caretrace.operations.patient_names import NameText
+from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.declaring import StateReader
+from node.formats.fhir.patient_matching import SEXES, birth_dates, distance, is_of_state, one_line
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.people.demographics_store import NamedPatient, PatientNames
+from node.hospital.people.search_log import SearchNote, SearchNotes
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBER_NAMES,
+    MEMBERS,
+    PEOPLE,
+    Practitioner,
+    acts_for,
+    present_name,
+)
+from node.ledger.contracts.people import has_enrolled
+from node.ledger.contracts.signers import validity
+from node.ledger.contracts.treatment import TREATING
+
+log = logging.getLogger("caretrace.custody")
+
+# A clinician at a bedside waits for this.
+REQUEST_TIMEOUT_S = 3.0
+FOUND_MAX = 10
+PATIENTS_MAX = 100
+NUMBERS_PER_HOUR = 120
+_HOUR_MS = 3_600_000
+_FOUND_FOR_MS = 12 * _HOUR_MS
+
+Treats = Callable[[StateReader, bytes, Practitioner, bytes, int], bool]
+"""Tells whether a practitioner treats a patient at a time."""
+
+
+class Query(Value, frozen=True):
+    """What somebody has typed: an MRN, or a name and a birth date."""
+
+    number: NameText = ""
+    name: NameText = ""
+    birth_date: NameText = ""
+
+
+class Match(msgspec.Struct, frozen=True, kw_only=True):
+    """A patient as a hospital knows them. Other hospitals state no address, and MRN and sex only on request."""
+
+    did: bytes | None
+    member: str
+    name: str
+    birth_date: str
+    is_exact: bool = True
+    number: str = ""
+    address: str = ""
+    sex: str = ""
+
+
+class EmergencyFiles(Protocol):
+    """Registers charts for the patients without a key whom an emergency search finds (``unclaimed``)."""
+
+    is_on: bool
+
+    async def for_emergency(self, matches: Sequence[Match]) -> tuple[list[Match], bool]:
+        """Return the matches with the DIDs that the emergency may use, and whether all registrations are finished."""
+        ...
+
+
+class SearchError(Exception):
+    """A search is refused; ``code`` is stable."""
+
+    def __init__(self, code: str, detail: str, field: str) -> None:
+        """Give the code, the reason, and the field to correct."""
+        super().__init__(detail)
+        self.code, self.field = code, field
+
+
+class _Request(Value, frozen=True):
+    """A practitioner's search in an emergency, or the patients whose names they need."""
+
+    practitioner: Bytes32
+    height: Uint
+    name: NameText
+    birth_date: NameText
+    patients: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
+
+
+_Named = tuple[Bytes32, NameText, NameText, bool]
+_Answer = Annotated[tuple[_Named, ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
+NAMES_SERVICE: PeerService[_Request, _Answer] = PeerService(
+    "custody.names", Form(_Request, 8192), Form(_Answer, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
+)
+_Details = Annotated[tuple[tuple[Bytes32, NameText, NameText], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
+"""The DID, sex and MRN of each patient."""
+DETAILS_SERVICE: PeerService[_Request, _Details] = PeerService(
+    "custody.details", Form(_Request, 8192), Form(_Details, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
+)
+_Deaths = Annotated[tuple[tuple[Bytes32, NameText], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
+"""The DID of each patient who has died, and the day if it is known."""
+DEATHS_SERVICE: PeerService[_Request, _Deaths] = PeerService(
+    "custody.deaths", Form(_Request, 8192), Form(_Deaths, PATIENTS_MAX * 1024), REQUEST_TIMEOUT_S, lambda _: None
+)
+
+
+def is_clinician(person: object) -> bool:
+    """Tell whether a person may learn patients' names. Researchers, for example, may not."""
+    return isinstance(person, Practitioner) and person.role not in ("researcher", "ethics-board", "clerk")
+
+
+class PatientSearch:
+    """Searches this hospital's patients, asks other hospitals, and answers them."""
+
+    def __init__(
+        self, context: MemberContext, names: PatientNames, notes: SearchNotes, treats: Treats, files: EmergencyFiles
+    ) -> None:
+        """Search ``names``, and log each search in ``notes``."""
+        self._context = context
+        self.names = names
+        self.notes = notes
+        self._treats = treats
+        self._files = files
+        self.look_up: Callable[[Query], Awaitable[bool]] | None = None
+        """Stores the names of the EHR's patients who fit an emergency's search, and tells whether it has finished."""
+        self.on_move: Callable[[bytes], None] = lambda _: None
+        """Called with a chart that has got another one's MRN, and so its name."""
+        self.on_emergency: Callable[[Query, bytes, Sequence[Match]], Awaitable[None]] | None = None
+        """Gets an emergency's search, its practitioner, and this hospital's matches, before they are shown."""
+        self._found: dict[tuple[bytes, bytes], tuple[int, Match]] = {}
+        self._hour = 0
+        self._tried = defaultdict[bytes, set[str]](set)
+
+    @property
+    def today(self) -> date:
+        """The day in UTC."""
+        return datetime.fromtimestamp(self._context.wall_ms() / 1000, UTC).date()
+
+    async def find(self, query: Query, who: bytes | str, *, everywhere: bool = False) -> tuple[list[Match], list[str]]:
+        """Return the patients that fit, the best first, and the hospitals that did not answer.
+
+        ``who`` is a practitioner of this hospital, or the name of a person in a staff role.
+
+        Raises:
+            SearchError: the query is incomplete or malformed.
+            NoteError: the search cannot be logged.
+        """
+        self._check(query, who, everywhere=everywhere)
+        if everywhere and isinstance(who, bytes):
+            found, silent = await self._find_everywhere(query, who)
+        else:
+            found, silent = await in_thread(self._matches, query, False), []
+        found.sort(key=lambda each: not each.is_exact)
+        await self._note(who, self._context.member, found, everywhere=everywhere, **msgspec.structs.asdict(query))
+        if isinstance(who, bytes):
+            self._remember(who, found)
+        return found, silent
+
+    async def _find_everywhere(self, query: Query, who: bytes) -> tuple[list[Match], list[str]]:
+        found, is_finished = await self._in_emergency(query, who, is_for_others=False)
+        others, silent = list[Match](), list[str]()
+        if query.name and query.birth_date:
+            request = _Request(who, self._context.ledger.head.header.height, query.name, query.birth_date, ())
+            others, silent = await self._ask(dict.fromkeys(self.hospitals(), request))
+        elif not found:
+            # The other hospitals do not know this one's MRNs.
+            await self._note(who, self._context.member, found, everywhere=True, **msgspec.structs.asdict(query))
+            detail = "this hospital has no patient with this MRN; give the name and the birth date"
+            raise SearchError("search.incomplete", detail, "birth_date" if query.name else "name")
+        return _once([*found, *others]), silent + ([] if is_finished else [self._context.member])
+
+    async def _in_emergency(self, query: Query, who: bytes, *, is_for_others: bool) -> tuple[list[Match], bool]:
+        """Return this hospital's patients with their charts, and whether the result is complete."""
+        is_looked_up = await self.look_up(query) if self.look_up else True
+        found, is_finished = await self._files.for_emergency(await in_thread(self._matches, query, is_for_others))
+        if self.on_emergency:
+            await self.on_emergency(query, who, found)
+        # An EHR that is down must not hide a patient whom the node knows.
+        return found, is_finished and (is_looked_up or any(each.is_exact for each in found))
+
+    def _check(self, query: Query, who: bytes | str, *, everywhere: bool) -> None:
+        if not query.number and not (query.name and query.birth_date):
+            detail = "give the name and the birth date" + ("" if everywhere else ", or the MRN")
+            raise SearchError("search.incomplete", detail, "birth_date" if query.name else "name")
+        if query.birth_date and not birth_dates(query.birth_date, self.today):
+            detail = "this is not a possible birth date; write it like 1951-02-09 or 9.2.1951"
+            raise SearchError("search.birth_date", detail, "birth_date")
+        if isinstance(who, bytes) and not query.birth_date:
+            # Attack: somebody tries one MRN after the other, and so lists all patients.
+            if self._hour != self._context.wall_ms() // _HOUR_MS:
+                self._hour, self._tried = self._context.wall_ms() // _HOUR_MS, defaultdict(set)
+            if query.number not in self._tried[who] and len(self._tried[who]) >= NUMBERS_PER_HOUR:
+                detail = f"you have tried {NUMBERS_PER_HOUR} MRNs in this hour; add the patient's birth date"
+                raise SearchError("search.too_many", detail, "birth_date")
+            self._tried[who].add(query.number)
+
+    def fitting(self, query: Query) -> list[Match]:
+        """Return the patients who fit a search as closely as another hospital requires. This blocks on the disk."""
+        return self._matches(query, is_for_others=True)
+
+    def _matches(self, query: Query, is_for_others: bool) -> list[Match]:
+        days = birth_dates(query.birth_date, self.today)
+        ranked: list[tuple[int, NamedPatient]] = []
+        for each in self.names.by_typed_number(query.number) if query.number else ():
+            if not days or each.person.birth_date in {day[:end] for day in days for end in (4, 7, 10)}:
+                differs = query.name and distance(query.name, each.person) != 0
+                ranked.append((1 if differs else -1, each))
+        for each in (each for day in days if query.name for each in self.names.by_birth_date(day)):
+            wrong = distance(query.name, each.person, needs_given=is_for_others)
+            is_whole = each.person.birth_date in days
+            # With only a year, a vague name would fit too many.
+            if wrong is not None and (is_whole or distance(query.name, each.person, needs_given=True) == 0):
+                ranked.append((wrong + (not is_whole), each))
+        ranked.sort(key=lambda each: each[0])
+        needs_did = is_for_others and not self._files.is_on
+        matches = (self._match(each, is_exact=wrong <= 0) for wrong, each in ranked if each.did or not needs_did)
+        return _once(matches)[:FOUND_MAX]
+
+    def _match(self, patient: NamedPatient, *, is_exact: bool = True) -> Match:
+        person = patient.person
+        return Match(
+            did=patient.did,
+            member=self._context.member,
+            name=person.name,
+            birth_date=person.birth_date,
+            is_exact=is_exact,
+            number=patient.number,
+            address=person.address,
+            sex=person.sex,
+        )
+
+    async def names_of(self, patients: Sequence[bytes], who: bytes | None) -> tuple[list[Match], list[str]]:
+        """Return the names that a clinician may learn of some patients, and the hospitals that did not answer.
+
+        Without ``who``, return the names that this hospital has.
+        """
+        found = await in_thread(self._own, patients)
+        if who is None:
+            return found, []
+        treated = await in_thread(self._treated, who, patients)
+        lately = {did: kept[1] for did in patients if (kept := self._found.get((who, did))) and self._is_fresh(kept[0])}
+        for each in found:
+            if each.did and each.did not in treated and each.did not in lately:
+                await self._note(who, self._context.member, [each], patient=encode_did(each.did))
+                self._remember(who, [each])
+        others, silent = await self._ask(self._requests(who, treated - {each.did for each in found} - lately.keys()))
+        return _once([*found, *lately.values(), *(each for each in others if each.did in treated)]), silent
+
+    def _requests(self, who: bytes, patients: Iterable[bytes]) -> dict[str, _Request]:
+        """Return a request to each other hospital that has registered one of some patients, or keeps records."""
+        state, wanted = self._context.state, defaultdict[str, list[bytes]](list)
+        for did in patients:
+            sponsor = PEOPLE.get(state, did)
+            names = (*CUSTODIANS.get(state, did), sponsor.member if sponsor else self._context.member)
+            for member in {present_name(name, state) for name in names} - {self._context.member}:
+                wanted[member].append(did)
+        height = self._context.ledger.head.header.height
+        return {to: _Request(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}
+
+    async def deaths(self, patients: Sequence[bytes], who: bytes) -> list[tuple[bytes, str, str]]:
+        """Return DID, hospital and day for each death that a hospital tells the clinician who treats the patient."""
+        treated = await in_thread(self._treated, who, patients)
+        answers = {self._context.member: await in_thread(self._own_deaths, treated)}
+
+        async def ask(member: str, request: _Request) -> None:
+            answers[member] = await DEATHS_SERVICE.ask(self._context.peers, member, request) or ()
+
+        async with trio.open_nursery() as nursery:
+            for member, request in self._requests(who, treated).items():
+                nursery.start_soon(ask, member, request)
+        told = ((did, member, one_line(day)) for member, answer in answers.items() for did, day in answer)
+        return sorted(each for each in told if each[0] in treated)
+
+    def _own_deaths(self, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
+        known = ((did, each.person) for did in patients if (each := self.names.by_did(did)))
+        return tuple((did, person.death.removeprefix("yes")) for did, person in known if person.has_died)
+
+    async def with_details(self, matches: Sequence[Match], who: bytes) -> list[Match]:
+        """Add sex and MRN to the matches of other hospitals, as far as these tell them to a clinician."""
+        height, known = self._context.ledger.head.header.height, dict[tuple[str, bytes | None], tuple[str, str]]()
+
+        async def ask(member: str) -> None:
+            dids = tuple(each.did for each in matches if each.did and each.member == member)
+            answer = await DETAILS_SERVICE.ask(self._context.peers, member, _Request(who, height, "", "", dids))
+            for did, sex, number in answer or ():
+                known[member, did] = sex if sex in SEXES else "", one_line(number)
+
+        async with trio.open_nursery() as nursery:
+            for member in {each.member for each in matches} - {self._context.member}:
+                nursery.start_soon(ask, member)
+        told = ((each, known.get((each.member, each.did), (each.sex, each.number))) for each in matches)
+        return [replace(each, sex=sex, number=number) for each, (sex, number) in told]
+
+    def _own(self, patients: Iterable[bytes]) -> list[Match]:
+        return [self._match(each) for each in map(self.names.by_did, patients) if each and each.person.name]
+
+    def _treated(self, who: bytes, patients: Iterable[bytes]) -> set[bytes]:
+        state, now_ms = self._context.state, self._context.wall_ms()
+        person = PEOPLE.get(state, who)
+        assert isinstance(person, Practitioner), "the caller has checked the practitioner"
+        return {each for each in patients if self._treats(state, who, person, each, now_ms)}
+
+    def _remember(self, who: bytes, found: Iterable[Match]) -> None:
+        """Let the headings of the next pages name the patients whom a clinician has found."""
+        while self._found and not self._is_fresh(next(iter(self._found.values()))[0]):
+            del self._found[next(iter(self._found))]
+        for each in found:
+            if each.did and each.name:
+                self._found.pop((who, each.did), None)
+                # This hospital's own names are read again each time, because they may be corrected or forgotten.
+                kept = each if each.member != self._context.member else replace(each, did=None, name="")
+                self._found[who, each.did] = self._context.wall_ms(), kept
+
+    def _is_fresh(self, time_ms: int) -> bool:
+        return self._context.wall_ms() < time_ms + _FOUND_FOR_MS
+
+    async def _note(self, who: bytes | str, member: str, found: Sequence[Match], **asked: str | bool) -> None:
+        shown = tuple(each.number or encode_did(each.did or b"") for each in found)
+        note = SearchNote(
+            time_ms=self._context.wall_ms(),
+            who=who if isinstance(who, str) else encode_did(who),
+            member=member,
+            found=shown,
+        )
+        await in_thread(self.notes.add, msgspec.structs.replace(note, **asked))
+
+    def hospitals(self) -> list[str]:
+        """Return the other members that treat patients. Before they vote on that, go by their roles and staff."""
+        state = self._context.state
+
+        def treats(name: str) -> bool:
+            entry, voted = MEMBERS.get(state, name), TREATING.get(state, name)
+            is_validator = entry is not None and "validator" in entry.roles
+            return voted if voted is not None else is_validator or has_enrolled(name, state)
+
+        return [name for name in MEMBER_NAMES.get(state) if name != self._context.member and treats(name)]
+
+    async def _ask(self, requests: Mapping[str, _Request]) -> tuple[list[Match], list[str]]:
+        answers: dict[str, _Answer] = dict.fromkeys(sorted(requests))
+        unknown: list[str] = []
+
+        async def ask(member: str) -> None:
+            answers[member] = await NAMES_SERVICE.ask(self._context.peers, member, requests[member])
+            # That hospital may have registered a patient for this search, in a block that this node still lacks.
+            if not await self._await_people([did for did, *_ in answers[member] or ()]):
+                unknown.append(member)
+
+        async with trio.open_nursery() as nursery:
+            for member in requests:
+                nursery.start_soon(ask, member)
+        state = self._context.state
+        found = [
+            Match(did=did, member=member, name=one_line(name), birth_date=one_line(born), is_exact=is_exact)
+            for member, answer in answers.items()
+            for did, name, born, is_exact in answer or ()
+            if PEOPLE.get(state, did) is not None
+        ]
+        return found, [member for member, answer in answers.items() if answer is None or member in unknown]
+
+    async def _await_people(self, dids: Sequence[bytes]) -> bool:
+        """Wait up to 3 s until this node's ledger has these people. Return whether it has."""
+        context = self._context
+
+        def has_all() -> bool:
+            return all(PEOPLE.get(context.state, did) is not None for did in dids)
+
+        with trio.move_on_after(REQUEST_TIMEOUT_S):
+            while not has_all() and await context.catch_up(context.ledger.head.header.height + 1):
+                pass
+        return has_all()
+
+    async def _is_peers_clinician(self, peer: str, request: _Request) -> bool:
+        # A node that is behind can still answer for a practitioner whom it knows.
+        if request.patients or PEOPLE.get(self._context.state, request.practitioner) is None:
+            await self._context.catch_up(request.height)
+        state = self._context.state
+        person = PEOPLE.get(state, request.practitioner)
+        # Attack: a member asks in the name of another hospital's practitioner, or of a researcher.
+        if not isinstance(person, Practitioner) or not acts_for(peer, person.member, state):
+            return False
+        return is_clinician(person) and not validity(person, self._context.wall_ms() // 1000, state)
+
+    @DETAILS_SERVICE.handler
+    async def on_details_request(self, peer: str, request: _Request) -> _Details:
+        """Tell sex and MRN of the patients whom a clinician of the asking member treats."""
+        if not await self._is_peers_clinician(peer, request):
+            return None
+        try:
+            found = await in_thread(lambda: self._own(self._treated(request.practitioner, request.patients)))
+        except VaultError as error:
+            log.error("cannot answer the request of %s for patients' MRNs: %s", peer, error)
+            return None
+        return tuple(
+            (each.did, each.sex, "" if is_of_state(each.number) else each.number) for each in found if each.did
+        )
+
+    @DEATHS_SERVICE.handler
+    async def on_deaths_request(self, peer: str, request: _Request) -> _Deaths:
+        """Tell which of the patients whom a clinician of the asking member treats have died."""
+        if not await self._is_peers_clinician(peer, request):
+            return None
+        try:
+            return await in_thread(lambda: self._own_deaths(self._treated(request.practitioner, request.patients)))
+        except VaultError as error:
+            log.error("cannot answer the request of %s for patients' deaths: %s", peer, error)
+            return None
+
+    @NAMES_SERVICE.handler
+    async def on_request(self, peer: str, request: _Request) -> _Answer:
+        """Answer for a clinician of the asking member. Answer None if this node cannot, or may not."""
+        if await self._is_peers_clinician(peer, request):
+            try:
+                found = await self._answer(peer, request)
+                if found is not None:
+                    return tuple((each.did, each.name, each.birth_date, each.is_exact) for each in found if each.did)
+            except VaultError as error:
+                log.error("cannot answer the request of %s for patients' names: %s", peer, error)
+        return None
+
+    async def _answer(self, peer: str, request: _Request) -> list[Match] | None:
+        if request.patients:
+            return await in_thread(lambda: self._own(self._treated(request.practitioner, request.patients)))
+        is_asked = TREATING.get(self._context.state, peer) is not False
+        query, who = Query("", one_line(request.name), one_line(request.birth_date)), request.practitioner
+        found, is_finished = await self._in_emergency(query, who, is_for_others=True) if is_asked else ([], True)
+        # Without one of the patients, the answer would say that this hospital does not know them.
+        found = _once(each for each in found if each.did and is_finished)
+        await self.note_for(peer, who, query, found)
+        return found if is_finished else None
+
+    async def note_for(self, peer: str, who: bytes, query: Query, found: Sequence[Match]) -> None:
+        """Log that an emergency search discloses patients to another hospital. Raises ``SearchLogError``."""
+        typed = {"name": one_line(query.name), "birth_date": one_line(query.birth_date)}
+        await self._note(who, peer, found, everywhere=True, **typed)
+
+
+def _once(matches: Iterable[Match]) -> list[Match]:
+    """Return the first match of each patient."""
+    found: dict[bytes | str, Match] = {}
+    for each in matches:
+        if each.did or each.name:
+            found.setdefault(each.did or each.number, each)
+    return list(found.values())

@@ -1,0 +1,122 @@
+"""Logs patient searches for the privacy officer: one file a day, and one encrypted line for each search."""
+
+import os
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterator
+from datetime import UTC, date, datetime
+from pathlib import Path
+
+import msgspec
+
+from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
+from caretrace.keys.private_file import sync_folder
+from node.hospital.member.custodian import Custodian
+from node.hospital.vault.errors import VaultUnreachableError
+from node.hospital.vault.line_files import APPENDING, rewrite_lines
+
+_NOTE_SUBJECT = b"search"
+_NOTES_FILE = "searches-{}.sealed"
+
+
+class NoteError(VaultUnreachableError):
+    """A search cannot be logged, so it is not answered."""
+
+    code = "search.not_noted"
+
+
+class SearchNote(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """One search, with what was typed.
+
+    Attributes:
+        who, member: the practitioner's DID and hospital; for the operator or non-clinical staff, who they said they
+        are. patient: the DID that was looked up, instead of an MRN or a name. everywhere: it was an emergency, and all
+        hospitals were asked. found: this hospital's MRNs of the patients who were shown; DIDs for those of other
+        hospitals. forgotten: the patient was forgotten, and what was typed about them is removed.
+    """
+
+    time_ms: int
+    who: str
+    member: str
+    number: str = ""
+    name: str = ""
+    birth_date: str = ""
+    patient: str = ""
+    everywhere: bool = False
+    found: tuple[str, ...] = ()
+    forgotten: bool = False
+
+
+class SearchNotes:
+    """One member's log of patient searches. It blocks on the disk."""
+
+    def __init__(self, folder: Path, custodian: Custodian) -> None:
+        """Use a folder that backups include. It is created with the first entry."""
+        self._folder = folder
+        self._custodian = custodian
+
+    def add(self, note: SearchNote) -> None:
+        """Store an entry durably.
+
+        Raises:
+            NoteError: it is not stored.
+        """
+        path = self._folder / _NOTES_FILE.format(datetime.fromtimestamp(note.time_ms / 1000, UTC).date())
+        line = self._sealed(note)
+        try:
+            self._folder.mkdir(mode=0o700, exist_ok=True)
+            with APPENDING, open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab") as file:
+                is_new = not file.tell()
+                # The line break comes first, because a crash may have cut off the line before.
+                file.write(b"\n" + line)
+                file.flush()
+                os.fsync(file.fileno())
+            if is_new:
+                sync_folder(self._folder)
+        except OSError as error:
+            raise NoteError(f"the node cannot log the search in {path}: {error.strerror}") from None
+
+    def read(self, first: date, last: date) -> Iterator[SearchNote | None]:
+        """Yield the entries of some days in UTC, the newest first; None for a line that is damaged."""
+        for path in self.files():
+            if _NOTES_FILE.format(first) <= path.name <= _NOTES_FILE.format(last):
+                yield from map(self._opened, reversed(path.read_bytes().split()))
+
+    def files(self) -> list[Path]:
+        """Return the files of the days, the newest first."""
+        return sorted(self._folder.glob(_NOTES_FILE.format("*")), reverse=True)
+
+    def rewrite(self, path: Path, change: Callable[[SearchNote], SearchNote]) -> None:
+        """Change entries in one of the ``files``.
+
+        Raises:
+            NoteError: the file is as it was.
+        """
+
+        def changed(line: bytes) -> bytes:
+            note = self._opened(line)
+            return line if note is None or (new := change(note)) == note else self._sealed(new)
+
+        try:
+            rewrite_lines(path, changed)
+        except OSError as error:
+            raise NoteError(f"the node cannot rewrite the search log in {path}: {error.strerror}") from None
+
+    def is_intact(self, line: bytes) -> bool:
+        """Tell whether a line of one of the ``files`` can be decrypted."""
+        return self._opened(line) is not None
+
+    def identity(self, line: bytes) -> object:
+        """Return what tells the line of a search from others, also after a ``rewrite``."""
+        note = self._opened(line)
+        return (note.time_ms, note.who, note.member) if note else line
+
+    def _sealed(self, note: SearchNote) -> bytes:
+        return b64encode(seal_at_rest(self._custodian.encryption_key, msgspec.msgpack.encode(note), _NOTE_SUBJECT))
+
+    def _opened(self, line: bytes) -> SearchNote | None:
+        try:
+            sealed = b64decode(line, validate=True)  # Otherwise a damaged line break would hide the next entry.
+            content = open_at_rest(self._custodian.encryption_secrets, sealed, _NOTE_SUBJECT)
+            return msgspec.msgpack.decode(content, type=SearchNote)
+        except (SealError, ValueError):
+            return None
