@@ -3,15 +3,17 @@
 | file | job |
 |---|---|
 | ``vault`` | stores ciphertexts: small ones as rows, large ones as files |
-| ``data_keys`` | stores the keys of records and labels, and values under names, as sealed rows |
-| ``store`` | reads, writes and erases rows. ``SecretRows`` has those of one kind |
+| ``data_keys`` | stores data keys, label keys and named values, as encrypted rows (``row_encryption``) |
+| ``store`` | reads, writes and erases rows. ``ErasableRows`` has those of one kind |
 | ``store_files`` | finds and opens its database and key file, and checks that they belong together |
 | ``rows`` | the format of both files |
+| ``store_repair`` | rebuilds a damaged database |
+| ``inventory`` | detects missing and rolled-back files in a home |
 | ``migration`` | turns the files of releases up to 0.5.0 into rows, and back |
 | ``folder``, ``mounts`` | private files in a folder, and the check that its disk is mounted |
 | ``bucket``, ``marked_bucket`` | files in an object store, and the check that it is the right one |
 | ``small_files`` | SQLite files that are opened for one transaction |
-| ``line_files`` | changes lines in files that otherwise only grow |
-| ``tombstones`` | stores the encrypted notes that a member has forgotten a patient |
+| ``line_files`` | reads and rewrites append-only text files |
+| ``tombstones`` | stores the encrypted marks that a member has erased a patient |
 | ``errors`` | what all of them raise |
 """

@@ -1,10 +1,10 @@
 """Stores the vault's ciphertexts in a bucket of an object store that speaks S3 (docs/adr/0033-vaults.md).
 
-A file consists of objects with 8 pieces each: ``NAME/0``, ``NAME/1``, … Objects are created and never replaced. So
-writing a file needs only the memory of one object, and the node can find and remove the rest of a broken upload. A note
+A file consists of objects with 8 chunks each: ``NAME/0``, ``NAME/1``, … Objects are created and never replaced. So
+writing a file needs only the memory of one object, and the node can find and remove the rest of a broken upload. A mark
 in a local folder names each file that is being written or removed.
 
-Errors contain only the error code of the store, because its answers repeat parts of the request and its signature.
+Errors contain only the error code of the store, because its responses repeat parts of the request and its signature.
 """
 
 import hmac
@@ -141,7 +141,7 @@ class Bucket:
         return Folder(self._notes)
 
     def begin(self, name: str) -> "ObjectWriter":
-        """Begin a file of any length. Its note stays until the file is kept or removed."""
+        """Begin a file of any length. Its local mark stays until the file is kept or removed."""
         with self._lock:
             self._under_way.add(name)
         self._uploads.write(name, b"")
@@ -161,7 +161,7 @@ class Bucket:
                 except AlreadyExistsError:
                     # The library raises this for 412 (it exists) and for 409 (a conflict; it may not exist).
                     size_bytes = self._find_size_bytes(path)
-                    # Names are random, so this is our own object: it was created, but the answer was lost.
+                    # Names are random, so this is our own object: it was created, but the response was lost.
                     if size_bytes == len(data):
                         return
                     if size_bytes is not None or not pauses_s:
@@ -177,7 +177,7 @@ class Bucket:
             return None
 
     def ended(self, name: str, *, is_whole: bool) -> None:
-        """Note that an upload has ended. ``tidy`` removes incomplete ones."""
+        """Record that an upload has ended. ``tidy`` removes incomplete ones."""
         if is_whole:
             self._uploads.remove(name)
         with self._lock:
@@ -255,10 +255,10 @@ class Bucket:
                 try:
                     self._remove(name)
                 except VaultKeepsError as error:
-                    log.warning("%s is not removed for good: %s", name, error)
+                    log.warning("%s is not permanently deleted yet: %s", name, error)
 
     def _is_broken(self, name: str) -> bool:
-        """Return whether a file has a note, nobody uploads it, and it is time to remove it."""
+        """Return whether a file has a local mark, nobody uploads it, and it is time to remove it."""
         with self._lock:
             is_under_way = name in self._under_way
         is_due = monotonic() >= self._kept.get(name, float("-inf")) + _LOCKED_AGAIN_S
@@ -392,7 +392,7 @@ _WITHOUT_VERSIONS = frozenset({"NotImplemented", "MethodNotAllowed"})
 
 
 class _RefusedError(Exception):
-    """The object store refused a request. Only its error code is kept: the answer repeats parts of the request."""
+    """The object store refused a request. Only its error code is kept: the response repeats parts of the request."""
 
     def __init__(self, code: str) -> None:
         """Store only the error code."""

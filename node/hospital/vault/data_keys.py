@@ -1,6 +1,6 @@
-"""The keys of records and labels, and values under names from other systems, as rows of the custody store.
+"""Stores data keys, label keys and named values as rows of the custody store.
 
-Each is sealed to the member's encryption key, so the files of the store alone open nothing. All calls block on a disk.
+Each is encrypted to the member's encryption key, so the store's files alone reveal nothing. All calls block on a disk.
 """
 
 import logging
@@ -54,13 +54,13 @@ _DATA_KEY: Form[DataKey] = Form(DataKey, 256)
 _OWN_KEY_BYTES_MAX = len(encode(DataKey(bytes(DATA_KEY_BYTES), bytes(BLOB_ID_BYTES), UINT_MAX))) + SEAL_BYTES
 """The key of a copy is longer, because it has a location."""
 POINTERS_MAX = 16_384
-"""So many opened pointers stay in memory. One read needs its pointer several times, and the ledger keeps it anyway."""
+"""How many decrypted pointers are cached. A read needs its pointer several times; the ledger keeps it anyway."""
 KNOWN_MAX, KNOWN_BYTES_MAX = 4096, 1024
-"""So many opened values of up to this size stay in memory. Each decision about a file needs its patient's numbers."""
+"""How many decrypted values are cached, and their maximum size. Each decision about a chart needs its MRNs."""
 
 
 class SealedRows(SecretRows):
-    """Rows of one kind whose contents are also sealed to the member's encryption key, and bound to their names."""
+    """Rows of one kind whose contents are also encrypted to the member's encryption key, and bound to their names."""
 
     def __init__(self, store: Store, kind: str, seals: OwnSeals) -> None:
         """Use ``DataKeys.rows``."""
@@ -72,7 +72,7 @@ class SealedRows(SecretRows):
         """Return a content; None if there is none.
 
         Raises:
-            RowDamagedError, DataKeyDamagedError: it does not open.
+            RowDamagedError, DataKeyDamagedError: it cannot be decrypted.
         """
         sealed = super().get(name)
         return None if sealed is None else self._open(name, sealed)
@@ -84,12 +84,12 @@ class SealedRows(SecretRows):
 
     @override
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield all names and contents, in no order. Those that do not open are logged and left out."""
+        """Yield all names and contents, in no order. Those that cannot be decrypted are logged and left out."""
         for name, sealed in super().items():
             try:
                 yield name, self._open(name, sealed)
             except DataKeyDamagedError as error:
-                log.error("a row of the store does not open: %s", error)
+                log.error("a row of the store cannot be decrypted: %s", error)
 
     def _open(self, name: bytes, sealed: bytes) -> bytes:
         try:
@@ -102,7 +102,7 @@ class DataKeys:
     """The data keys of one member, by record.
 
     Attributes:
-        store: their store. Use ``store.together()`` to make several writes one transaction.
+        store: their store. Use ``store.transaction()`` to make several writes one transaction.
     """
 
     def __init__(
@@ -112,9 +112,9 @@ class DataKeys:
         encryption_secrets: Sequence[bytes],
         version: Callable[[], int] = lambda: 0,
     ) -> None:
-        """Seal to ``encryption_key``; open with its secret, or with those of keys before it (X25519, 32 bytes each).
+        """Encrypt to ``encryption_key``; decrypt with its secret, or an earlier key's (X25519, 32 bytes each).
 
-        ``version`` returns the network's protocol version, which decides the form of new seals.
+        ``version`` returns the network's protocol version, which decides the format of new ciphertexts.
         """
         self.store = store
         self._seals = OwnSeals(encryption_key, encryption_secrets, version)
@@ -123,11 +123,11 @@ class DataKeys:
         self._copies = SecretRows(store, _COPY)
         self._known_key = b""
         self._pointers = Recent[tuple[bytes, bytes], Location | str](POINTERS_MAX)
-        # By the stored bytes, so that a value that was changed or damaged is opened again.
+        # By the stored bytes, so that a value that was changed or damaged is decrypted again.
         self._opened_known = lru_cache(KNOWN_MAX)(self._seals.open)
 
     def rows(self, kind: str) -> SealedRows:
-        """Return the sealed rows of a kind, for a feature that must list or erase its secrets."""
+        """Return the encrypted rows of a kind, for a feature that must list or erase its secrets."""
         return SealedRows(self.store, kind, self._seals)
 
     def keep(self, record: bytes, data_key: DataKey) -> None:
@@ -160,7 +160,7 @@ class DataKeys:
 
         Raises:
             BlobNotFoundError: this member has no key of that record.
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         content = self._read(record)
         try:
@@ -196,7 +196,7 @@ class DataKeys:
         return self.locate(record, pointer, commitment)
 
     def seal_pointer(self, location: Location, commitment: bytes) -> bytes:
-        """Return the pointer of a new record. It stays open in memory, because the index for searches needs it soon."""
+        """Return a new record's encrypted pointer. Its plaintext is cached, because the search index needs it soon."""
         pointer = seal_pointer(self._public, location, commitment)
         self._pointers.put((pointer, commitment), location)
         return pointer
@@ -214,14 +214,14 @@ class DataKeys:
         return found
 
     def _location_in(self, pointer: bytes, commitment: bytes) -> Location | str:
-        """Return the location in a pointer, or why it does not open."""
+        """Return the location in a pointer, or why it cannot be decrypted."""
         try:
             return open_pointer(self._secrets, pointer, commitment)
         except SealError as error:
             return str(error)
 
     def begin_erasure(self, record: bytes) -> None:
-        """Note at once, also within ``store.together()``, that a record's file goes before its key."""
+        """Store at once, also within ``store.transaction()``, that a record's file goes before its key."""
         self.store.add({f"{ERASING}-{record.hex()}": b"\x01"})
 
     def half_erased(self) -> set[bytes]:
@@ -229,7 +229,7 @@ class DataKeys:
         return {record for record, _ in SecretRows(self.store, ERASING).items()}
 
     def destroy(self, record: bytes) -> None:
-        """Overwrite and remove a record's key: its ciphertext can never be opened again."""
+        """Overwrite and remove a record's key: its ciphertext can never be decrypted again."""
         name = record.hex()
         self.store.erase(name, f"{name}{_PENDING}", f"{_COPY}-{name}", f"{ERASING}-{name}")
 
@@ -245,7 +245,7 @@ class DataKeys:
         """Return the label key of a patient; None if there is none yet.
 
         Raises:
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         with suppress(BlobNotFoundError):
             return self._open(f"{_LABEL}-{patient.hex()}", patient)
@@ -256,7 +256,7 @@ class DataKeys:
 
         Raises:
             VaultFullError: a new key could not be stored.
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         return self._first(f"{_LABEL}-{patient.hex()}", fresh, patient)
 
@@ -280,10 +280,10 @@ class DataKeys:
         """Return the value that was stored under a name from another system; None if there is none.
 
         Raises:
-            DataKeyDamagedError: its row was changed, or sealed to another key.
+            DataKeyDamagedError: its row was changed, or encrypted to another key.
         """
         with suppress(BlobNotFoundError):
-            # Looking must not create the key of the names: it also happens on a full disk.
+            # A lookup must not create the key of the names: it also happens on a full disk.
             return self._open(self._known(name), name, may_stay=True) if self.find_names_key() else None
         return None
 

@@ -46,20 +46,20 @@ class StoreMismatchError(DiskMissingError):
 
 
 class StoreOutdatedError(StoreMismatchError):
-    """The database is missing, or it or the key file is an old copy. A backup can mend that."""
+    """The database is missing, or it or the key file is an old copy. A backup can repair that."""
 
 
 class DatabaseDamagedError(VaultUnreachableError):
-    """The database of the store is damaged, and was not built again yet."""
+    """The database of the store is damaged, and was not rebuilt yet."""
 
 
 class RowDamagedError(VaultError):
-    """A row of the store does not open with its key."""
+    """A row of the store cannot be decrypted with its key."""
 
     code = "vault.damaged"
 
 
 class DataKeyDamagedError(VaultError):
-    """A stored key cannot be opened with this member's encryption key."""
+    """A stored key cannot be unwrapped with this member's encryption key."""
 
     code = "vault.key_damaged"

@@ -97,7 +97,7 @@ class Folder:
         """Remove a file durably. It is no error if the file is already gone.
 
         Raises:
-            VaultUnreachableError, VaultFullError: the disk takes no writes, and the file may still be there.
+            VaultUnreachableError, VaultFullError: the disk is not writable, and the file may still be there.
         """
         with disk_errors_named(), suppress(FileNotFoundError):
             (self.path / name).unlink()
@@ -114,7 +114,7 @@ class Folder:
             VaultUnreachableError: the folder is missing, for example because its disk is not mounted, or is read-only.
         """
         if not os.access(self.path, os.R_OK | os.W_OK | os.X_OK):
-            raise VaultUnreachableError(f"{self.path} is not there, or may not be written")
+            raise VaultUnreachableError(f"{self.path} is missing or not writable")
 
     def require(self) -> None:
         """Do nothing: only a mounted folder can be the wrong one."""
@@ -160,7 +160,7 @@ def write_error(path: Path) -> OSError | None:
 
 
 def why_no_writes(path: Path) -> str:
-    """Say why a folder takes no writes; empty if it takes them, or is missing."""
+    """Return why a folder is not writable; empty if it is writable or missing."""
     error = write_error(path)
     if error is None:
         return ""
@@ -238,7 +238,7 @@ def disk_errors_named() -> Iterator[None]:
         if error.errno in _FULL:
             raise VaultFullError("the vault is full") from None
         if error.errno in _GONE:
-            raise VaultUnreachableError(f"the disk of the vault: {error.strerror}") from None
+            raise VaultUnreachableError(f"the vault's disk has failed: {error.strerror}") from None
         raise
 
 

@@ -1,8 +1,8 @@
-"""Notices that a file of a home is missing, or that a new file or an old copy has taken its place.
+"""Detects that a file in a node's home is missing, or was replaced by a new file or an old copy.
 
 A node creates most files on first use, so a lost one would look like one that was never needed. The inventory lists
-each file with a mark that a copy from a backup has too, and a new file has not. The mark of some files has
-a number that only grows. All calls block on the disk.
+each file with a mark: a fingerprint that a copy from a backup shares, and a new file does not. Some marks include a
+counter that only grows. All calls block on the disk.
 """
 
 import logging
@@ -33,9 +33,9 @@ MISSING, ACCEPTED = "missing-files.txt", "lost-files.txt"
 MISSING_RECORDS, LOST_RECORDS = "missing-records.txt", "lost-records.txt"
 """The same for records."""
 _LIST = "inventory.json"
-_SET_BACK = "was replaced by an old copy, or was cut"
+_SET_BACK = "was replaced by an old copy, or truncated"
 _OLD = "old:"
-"""Begins the listed mark of a file that was set back. Otherwise it would look good once it has grown again."""
+"""Begins the listed mark of a file that was rolled back. Otherwise it would look good once it has grown again."""
 _LENGTH = "@"
 """Comes before the length of a file of lines. They are counted again only when that changes."""
 
@@ -44,7 +44,7 @@ class FileKind(NamedTuple):
     """Files of one kind, by a pattern for their usual paths in a home.
 
     Attributes:
-        content: what they hold, in words.
+        content: what they hold, for messages.
         form: a ``fixed`` file never changes, a ``plain`` one may, and one of ``lines`` never loses a line.
         returns: whether the node makes such a file again without a backup. Then only damage needs the operator.
         growth: a query for a number that never falls, by which an old copy of a database is noticed.
@@ -98,9 +98,9 @@ KINDS = (
     ),
     FileKind("own_log/[0-9][0-9][0-9][0-9]-[0-9][0-9].db", "a month of the access log"),
     FileKind("mail.db", "patients' e-mail addresses", growth="SELECT seq FROM sqlite_sequence WHERE name = 'notes'"),
-    FileKind("key_boxes.db", "the index of patients' sealed keys", returns=True),
-    FileKind("tombstones.db", "the notes of forgotten patients", returns=True),
-    FileKind("genesis.json", "the founding of the network", "plain", is_intact=_is_genesis),
+    FileKind("key_boxes.db", "the index of patients' key backups", returns=True),
+    FileKind("tombstones.db", "the tombstones of forgotten patients", returns=True),
+    FileKind("genesis.json", "the network's genesis", "plain", is_intact=_is_genesis),
     FileKind("keys/node.key", "the keys that the node needs to start", "plain", is_intact=_is_key_file),
     FileKind("keys/retired-*.key", "the key of earlier records", "plain", is_intact=_is_key_file),
     FileKind("keys/source.pem", "the key for the EHR", "plain", is_intact=_is_private_key),
@@ -197,7 +197,7 @@ class Inventory:
         found = {}
         for name, kind in self.files():
             if (names is None or name in names) and (why := self._damage_of(name, kind)):
-                again = "stop the node, and remove the file; the node makes it again"
+                again = "stop the node, and remove the file; the node rebuilds it"
                 what = f"{name} is damaged ({why}); it holds {kind.content}"
                 found[name] = Loss("", what, again if kind.returns else restore_advice(name))
         return found

@@ -1,4 +1,4 @@
-"""Reads and changes lines in the files that otherwise only grow: the journals of logins, and the notes of searches."""
+"""Reads and rewrites append-only text files: the login journals and the patient search log."""
 
 import os
 from collections.abc import Callable, Iterator

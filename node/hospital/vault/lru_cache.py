@@ -10,7 +10,7 @@ V = TypeVar("V")
 
 
 class Recent(Generic[K, V]):
-    """At most a number of values by their keys. Any thread may use it."""
+    """A thread-safe cache with a maximum number of entries."""
 
     def __init__(self, count_max: int) -> None:
         """Begin empty."""

@@ -19,7 +19,7 @@ class MarkedBucket:
     """A bucket that can only be used while it is this node's. Each call may raise ``StoreMismatchError``.
 
     Attributes:
-        state: what the last look has found. A bucket is ``unmarked`` until the node has found its records there.
+        state: what the last check has found. A bucket is ``unmarked`` until the node has found its records there.
     """
 
     def __init__(self, bucket: BlobFiles, url: str, store: Store, member: str, chain_id: bytes) -> None:
@@ -56,11 +56,11 @@ class MarkedBucket:
         self.check()
 
     def doubt(self) -> None:
-        """Note that an unmarked bucket has none of the records that the node has looked for."""
+        """Record that an unmarked bucket has none of the records that the node has looked for."""
         self._is_doubted, self.state = True, "wrong"
 
     def require(self) -> None:
-        """Raise ``StoreMismatchError`` if the last look has shown that the bucket is wrong, and it still is."""
+        """Raise ``StoreMismatchError`` if the last check has shown that the bucket is wrong, and it still is."""
         if self.state == "wrong":
             self.check()
 
@@ -81,7 +81,7 @@ class MarkedBucket:
         try:
             self._checked()
         except VaultUnreachableError as error:
-            # A bucket that does not answer notes the removal, and repeats it later.
+            # A bucket that does not answer records the removal, and repeats it later.
             if isinstance(error, DiskMissingError) or self.state == "wrong":
                 raise
         self._bucket.remove(name)

@@ -28,7 +28,7 @@ class Migration:
     """Moves the files of one home, in steps that block."""
 
     def __init__(self, store: Store, vault: Vault) -> None:
-        """Look at nothing yet."""
+        """Prepare the migration without reading the disk."""
         self._store = store
         self._vault = vault
         self._folder = vault.files if isinstance(vault.files, BlobFolder) else None

@@ -1,8 +1,8 @@
-"""Notices that the disk of a folder is not mounted.
+"""Detects that the disk of a folder is not mounted.
 
 Such a folder is empty or missing. A node that used it would write below the mount point, and confirm that it has
-destroyed keys that still exist. So the node puts a marker into each folder, and a note about it into its home. If there
-is a note but no marker, the disk is missing.
+destroyed keys that still exist. So the node puts a marker into each folder, and a ``.used`` file into its home. If that
+file exists but the marker does not, the disk is missing.
 """
 
 import errno
@@ -34,7 +34,7 @@ UNPACKED_KEYS = "caretrace.unpacked"
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """A folder, and the note in the home that says that the node has used it."""
+    """Checks that a folder's disk is mounted. ``note`` is the folder's ``.used`` file in the home."""
 
     path: Path
     note: Path
@@ -62,7 +62,7 @@ class Mount:
             return False
         make_folder(self.path)
         try:
-            # Write the marker first, because a note without a marker means that the disk is missing.
+            # Write the marker first, because a ``.used`` file without a marker means that the disk is missing.
             if not self._is_marked():
                 write_private(self.path / MARKER, MARKER_TEXT, replace=True)
             if not self.note.exists():

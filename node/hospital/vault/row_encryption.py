@@ -1,4 +1,4 @@
-"""Seals the rows that a member keeps for itself (docs/spec/store.md, Sealed rows)."""
+"""Encrypts the rows that a member keeps for itself (docs/spec/store.md, Sealed rows)."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -10,13 +10,13 @@ from nacl.secret import Aead
 from caretrace.keys.encryption import SEAL_BYTES, SealError, open_at_rest, seal_at_rest
 
 SYMMETRIC_SINCE = 5
-"""Before this protocol version, a hospital may go back to a release that opens only seals with a key agreement."""
+"""Before this protocol version, a hospital may go back to a release that reads only the key agreement format."""
 _SYMMETRIC = b"\xff" * 8
-"""Follows the nonce. There the other seals have the end of an X25519 key, whose last bit is never set."""
+"""Follows the nonce. There the other format has the end of an X25519 key, whose last bit is never set."""
 
 
 class OwnSeals:
-    """Seals to a member's encryption key. Both forms add ``SEAL_BYTES``."""
+    """Encrypts to a member's encryption key. Both forms add ``SEAL_BYTES``."""
 
     def __init__(self, encryption_key: bytes, encryption_secrets: Sequence[bytes], version: Callable[[], int]) -> None:
         """The first secret is that of ``encryption_key``. ``version`` returns the network's protocol version."""
@@ -27,17 +27,17 @@ class OwnSeals:
         self._boxes = [*map(Aead, keys)]
 
     def seal(self, secret: bytes, subject: bytes) -> bytes:
-        """Seal a secret; ``subject`` identifies what it is for."""
+        """Encrypt a secret; ``subject`` identifies what it is for."""
         if self._version() < SYMMETRIC_SINCE:
             return seal_at_rest(self._public, secret, subject)
         box = self._boxes[0].encrypt(secret, subject)
         return box.nonce + _SYMMETRIC + box.ciphertext
 
     def open(self, sealed: bytes, subject: bytes) -> bytes:
-        """Open a seal of either form, with the member's current or an earlier key.
+        """Decrypt either format, with the member's current or an earlier key.
 
         Raises:
-            SealError: it was sealed to another key or for another subject, or was changed.
+            SealError: it was encrypted to another key or for another subject, or was changed.
         """
         nonce, rest = sealed[: Aead.NONCE_SIZE], sealed[Aead.NONCE_SIZE :]
         if not rest.startswith(_SYMMETRIC) or len(sealed) < SEAL_BYTES:
@@ -45,4 +45,4 @@ class OwnSeals:
         for box in self._boxes:
             with suppress(CryptoError):
                 return box.decrypt(rest.removeprefix(_SYMMETRIC), subject, nonce)
-        raise SealError("sealed to another key or for something else, or changed")
+        raise SealError("cannot decrypt: wrong key or context, or the data was modified")

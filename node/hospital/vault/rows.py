@@ -42,7 +42,7 @@ SCHEMA = FileSchema(
 RECORD, PENDING, BLOB = "record", "pending", "blob"
 """Kinds of rows: data keys, data keys that release 0.5.0 had not confirmed, and small ciphertexts."""
 ERASING = "erasing"
-"""The kind of the notes that a record's file is being erased, so that its key may have no ciphertext."""
+"""The kind of the markers that a record's file is being erased, so that its key may have no ciphertext."""
 INDEX = "index"
 """The kind of the index of facts, which the node can build again."""
 NAME = re.compile(r"\A(?:[a-z]{1,16}-[0-9a-f]{2,96}|[0-9a-f]{64}(?:\.pending)?|names\.key)\Z")
@@ -109,7 +109,7 @@ def pack_rows(rows: Iterable[tuple[int, bytes]]) -> bytes:
 
 
 def unpack_rows(segment: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the slots and encrypted rows of a segment. If it is damaged, some of them do not open."""
+    """Yield the slots and encrypted rows of a segment. If it is damaged, some of them cannot be decrypted."""
     place = 0
     while place + _ROW_HEAD.size <= len(segment):
         slot, size_bytes = _ROW_HEAD.unpack_from(segment, place)
@@ -172,7 +172,7 @@ class RowKeys:
         return self._next - 1
 
     def note_commits(self, commits: int) -> None:
-        """Write that number. The next sync of this file makes it durable."""
+        """Write the commit count. The next sync of this file makes it durable."""
         os.pwrite(self.descriptor, commits.to_bytes(KEY_BYTES, "big"), KEY_BYTES)
 
     def key(self, slot: int) -> bytes:

@@ -37,6 +37,6 @@ def transaction(
 
 
 def remove_remains(path: Path, tables: str) -> None:
-    """Write such a file again, so that it keeps nothing of changed or deleted rows."""
+    """Rewrite an SQLite file, so that it keeps nothing of changed or deleted rows."""
     with transaction(path, tables) as file:
         file.execute("VACUUM")

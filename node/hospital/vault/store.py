@@ -2,7 +2,7 @@
 
 Rows never change: a new value is a new row with a new key. The store is created by its first write. Where a row is
 missing, the store reads the file that an earlier release may have left (``migration``). A call that meets a
-damaged database builds it again (``store_repair``), and continues.
+damaged database rebuilds it (``store_repair``), and continues.
 
 All calls block on a disk. Each may raise ``DiskMissingError`` or ``VaultUnreachableError``, and a write may raise
 ``VaultFullError``.
@@ -104,7 +104,7 @@ class Store:
         """Return the content of a row; None if there is none.
 
         Raises:
-            RowDamagedError: it does not open.
+            RowDamagedError: it cannot be decrypted.
         """
         if (group := self._thread.group) and name in group.changes:
             return group.changes[name]
@@ -125,7 +125,7 @@ class Store:
 
     @contextmanager
     def reading_once(self) -> Iterator[None]:
-        """Let this thread read each row once, and look once whether the files are in place. It must not write."""
+        """Let this thread read each row once, and check once whether the files are in place. It must not write."""
         self._thread.seen = {}
         try:
             yield
@@ -168,7 +168,7 @@ class Store:
                         yield slot, after, None
 
     def is_damaged(self, tag: bytes) -> bool:
-        """Tell whether the row with a tag exists and does not open."""
+        """Tell whether the row with a tag exists and cannot be decrypted."""
         try:
             self._repairing(self._tagged, tag)
         except RowDamagedError:
@@ -290,7 +290,7 @@ class Store:
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
-        """Within ``together``: leave the writes of this context out of the transaction if it raises an error."""
+        """Within ``transaction``: leave the writes of this context out of the transaction if it raises an error."""
         group = self._thread.group
         assert group is not None, "a transaction is open"
         before = dict(group.changes)
@@ -318,7 +318,7 @@ class Store:
                 write_note(database, "overwritten", keys.commits)
 
     def keep_note(self, name: str, value: int | None) -> None:
-        """Write or remove a number for ``note``. A power failure may bring back the one before."""
+        """Write or remove a number for ``get_metadata``. A power failure may bring back the one before."""
         with store_errors(), self._for_writing() as (database, _), _transaction(database, sync=value is None):
             database.execute("DELETE FROM notes WHERE name = ?", (f"own {name}",))
             if value is not None:
@@ -379,10 +379,10 @@ class Store:
             return True
 
     def check_database(self) -> None:
-        """Read the whole database, compare its index with its rows, and build it again if it is damaged.
+        """Read the whole database, compare its index with its rows, and rebuild it if it is damaged.
 
         Raises:
-            DatabaseDamagedError: it is damaged, and cannot be built again now.
+            DatabaseDamagedError: it is damaged, and cannot be rebuilt now.
         """
         with suppress(DatabaseDamagedError):
             self.note("")
@@ -413,13 +413,13 @@ class Store:
         with self._writing:
             if self._repairs != repairs_before or self._is_closed:
                 return
-            log.error("%s is damaged, and the node builds it again; check the disk: %s", self.place.database, damage)
+            log.error("%s is damaged, and the node rebuilds it; check the disk: %s", self.place.database, damage)
             try:
                 with store_errors():
                     rebuild(self.place)
             except (VaultFullError, VaultUnreachableError) as error:
                 advice = "free twice its size on that disk" if isinstance(error, VaultFullError) else REPAIR
-                self._unrepaired = f"{self.place.database} is damaged, and cannot be built again ({error}); {advice}"
+                self._unrepaired = f"{self.place.database} is damaged, and cannot be rebuilt ({error}); {advice}"
                 raise DatabaseDamagedError(self._unrepaired) from None
             self._close_files()
             self._repairs, self._unrepaired = self._repairs + 1, ""
@@ -455,7 +455,7 @@ class Store:
             return True
 
     def _accept_loss(self, copies: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-        """Open files that do not match, if one of the copies opens. Return the copies from that one on."""
+        """Open files that do not match, if one of the copies decrypts. Return the copies from that one on."""
         keys = RowKeys(self.place.key_file, writable=False)
         try:
             first = next((copy for copy in copies if any(_opened(keys, [copy]))), None)
@@ -550,7 +550,7 @@ def _commit(
     sync: bool,
     dead: Iterable[int] = (),
 ) -> None:
-    """Replace rows, and note the slots of the old ones, and those in ``dead``, for ``purge``."""
+    """Replace rows, and record the slots of the old ones, and those in ``dead``, for ``purge``."""
     tags, rows = [tag_of(keys.index_key, name) for name in changes], []
     for tag, (name, content) in zip(tags, changes.items(), strict=True):
         if content is not None:
@@ -567,14 +567,14 @@ def _commit(
         commits = read_note(database, "commits") + 1
         if sync:
             write_note(database, "commits", commits)
-            # For backups. With the commit's number, because an earlier release would leave this note as it is.
+            # For backups. With the commit's number, because an earlier release would leave this value as it is.
             write_note(database, "last slot", f"{commits} {keys.last_taken}")
     if sync:
         try:
             keys.note_commits(commits)
         except OSError as error:
             # The rows are durable. An error would make the caller remove the files that belong to them.
-            log.warning("the key file does not have the number of the last commit: %s", error.strerror)
+            log.warning("cannot write the commit count to the key file: %s", error.strerror)
 
 
 def _find(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
@@ -599,7 +599,7 @@ def _opened(keys: RowKeys, copies: Iterable[tuple[int, bytes]]) -> Iterator[tupl
 class SecretRows:
     """The rows of one kind, by names of 1 to 48 bytes. Backups have them, and ``erase`` destroys them for good.
 
-    Anyone with both files of the store can read names and contents. So use ``DataKeys.rows``, which also seals
+    Anyone with both files of the store can read names and contents. So use ``DataKeys.rows``, which also encrypts
     them, and a keyed hash for a name that says something about a person.
     """
 
@@ -613,7 +613,7 @@ class SecretRows:
         """Return a content; None if there is none.
 
         Raises:
-            RowDamagedError: it does not open.
+            RowDamagedError: it cannot be decrypted.
         """
         return self.store.get(self._name(name))
 

@@ -52,7 +52,7 @@ class StorePlace:
 
     @classmethod
     def of(cls, home: Home, config: Config) -> Self:
-        """Return the place of a node's store."""
+        """Return the paths of a node's store."""
         mounts, folder = mounts_of(home, config), home.resolve(config.store or STORE)
         needed = [mounts["datakeys"]]
         # A home that has had its vault in an object store keeps the database where it is.
@@ -63,7 +63,7 @@ class StorePlace:
 
     @classmethod
     def unpacked_in(cls, folder: Path) -> Self:
-        """Return the place of the store in a backup that was unpacked to be read."""
+        """Return the paths of the store in a backup that was unpacked to be read."""
         return cls(folder / STORE, folder / "datakeys")
 
     @property
@@ -86,7 +86,7 @@ class StorePlace:
         return self.key_file.exists() or self.database.exists()
 
     def remove_database(self) -> None:
-        """Remove the database with its log of writes."""
+        """Remove the database with its write-ahead log."""
         for ending in ("-wal", "-shm", ""):
             Path(f"{self.database}{ending}").unlink(missing_ok=True)
 
@@ -119,18 +119,18 @@ def store_errors() -> Iterator[None]:
 
 
 def read_note(database: sqlite3.Connection, name: str) -> Any:
-    """Return a note of the database about itself; None if there is none. Backups leave notes out."""
+    """Return a value of the metadata table ``notes``; None if there is none. Backups leave that table out."""
     row = database.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
     return row and row[0]
 
 
 def write_note(database: sqlite3.Connection, name: str, value: int | str) -> None:
-    """Write such a note, in the current transaction."""
+    """Write a metadata value, in the current transaction."""
     database.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (name, value))
 
 
 def has_row(database: sqlite3.Connection, keys: RowKeys, name: str) -> bool:
-    """Tell whether a row exists, without opening it."""
+    """Tell whether a row exists, without decrypting it."""
     return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (tag_of(keys.index_key, name),)).fetchall())
 
 
@@ -179,7 +179,7 @@ class StoreFiles:
 
         Raises:
             StoreMismatchError: they do not belong together. Nothing was changed.
-            DatabaseDamagedError: they belong together, but the key of the tags has changed.
+            DatabaseDamagedError: they belong together, but the index key has changed.
         """
         self._place = place
         self._paths = str(place.key_file), str(place.database)  # Each read looks at them.
@@ -224,7 +224,7 @@ class StoreFiles:
             raise StoreMismatchError(f"{place.database} belongs to another key file than {place.key_file}; {REPAIR}")
         own_commits, overwritten = (read_note(self.reader, name) for name in ("commits", "overwritten"))
         if not isinstance(own_commits, int) or not isinstance(overwritten, int):
-            raise DatabaseDamagedError("the notes of the store are damaged")
+            raise DatabaseDamagedError("the store's metadata is damaged")
         if own_commits < commits:
             raise StoreOutdatedError(f"{place.database} is older than its key file; {REPAIR}")
         newest = self.reader.execute("SELECT rowid, slot FROM items ORDER BY rowid DESC LIMIT 1").fetchall()
@@ -234,7 +234,7 @@ class StoreFiles:
         if last >= self.keys.slots or overwritten > self.keys.commits:
             raise StoreOutdatedError(f"{place.key_file} is older than its database; {REPAIR}")
         if identity != self.keys.identity:
-            raise DatabaseDamagedError(f"the key of the tags in {place.key_file} has changed")
+            raise DatabaseDamagedError(f"the index key in {place.key_file} has changed")
 
     def _opens_newest_row(self) -> bool:
         for slot, sealed in self.reader.execute("SELECT slot, sealed FROM items ORDER BY slot DESC LIMIT 1").fetchall():

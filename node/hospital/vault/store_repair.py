@@ -45,7 +45,7 @@ def check_index_at(database: sqlite3.Connection, tag: bytes) -> None:
 
 
 def keep_row(database: sqlite3.Connection, slot: int, tag: bytes, name: str, sealed: bytes) -> None:
-    """Add a row that opens. Of two rows of one name, one stays, and the slot of the other goes into ``dead``."""
+    """Add a row that decrypts. Of two rows of one name, one stays, and the slot of the other goes into ``dead``."""
     if database.execute("INSERT OR IGNORE INTO items VALUES (?, ?, ?)", (slot, tag, sealed)).rowcount:
         return
     for (other,) in database.execute("SELECT slot FROM items WHERE tag = ? AND slot != ?", (tag, slot)).fetchall():
@@ -64,7 +64,7 @@ def counts_before(name: str, slot: int, other: int) -> bool:
 
 
 def rebuild(place: StorePlace) -> None:
-    """Write the database again from what can be read of it. A row that is lost or does not open stays, as damaged.
+    """Rebuild the database from what can be read of it. A lost or undecryptable row stays, as damaged.
 
     The old content is replaced in one transaction. This needs free space of twice the database's size.
     """
@@ -115,7 +115,7 @@ class _Salvage:
             self._keep_damaged((slot, random(TAG_BYTES), b"") for slot in unreadable)
         dead = (row for row in self._read("SELECT rowid FROM dead") if self._has_key(row[0]))
         self._new.executemany("INSERT OR IGNORE INTO dead VALUES (?)", dead)
-        # The other notes are left out, so the node repeats its background work, and the next backup copies all rows.
+        # The other values are left out, so the node repeats its background work, and the next backup copies all rows.
         notes = dict(self._read("SELECT name, value FROM notes NOT INDEXED"))
         write_note(self._new, "identity", self._keys.identity)
         for name, default in (("commits", self._keys.commits), ("overwritten", 0)):
@@ -143,7 +143,7 @@ class _Salvage:
         return unreadable
 
     def _keep_damaged(self, rows: Iterable[tuple[int, Any, Any]]) -> None:
-        """Add rows that do not open, unless their slot or their tag is there already."""
+        """Add rows that cannot be decrypted, unless their slot or their tag is there already."""
         for slot, tag, sealed in rows:
             if isinstance(tag, bytes) and len(tag) == TAG_BYTES:
                 row = slot, tag, sealed if isinstance(sealed, bytes) else b""

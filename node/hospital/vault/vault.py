@@ -1,6 +1,6 @@
 """Stores ciphertexts: small ones as rows of the custody store, large ones in a folder or in a bucket.
 
-A blob is stored in pieces of 1 MiB, each with a checksum over its content, blob and position. So the vault finds damage
+A blob is stored in chunks of 1 MiB, each with a checksum over its content, blob and position. So the vault finds damage
 before it returns data from any offset, without reading the rest. Only the data key can show that a content is the
 registered one (``node.hospital.records.inspection``).
 
@@ -63,7 +63,7 @@ class BlobFiles(Protocol):
         ...
 
     def read(self, name: str, offset: int, length_max: int) -> bytes:
-        """Return up to ``length_max`` bytes; fewer only at the end. A vault always reads whole pieces."""
+        """Return up to ``length_max`` bytes; fewer only at the end. A vault always reads whole chunks."""
         ...
 
     def remove(self, name: str) -> None:
@@ -87,7 +87,7 @@ class BlobWriter:
     """Writes one blob. Without ``keep``, nothing of it stays."""
 
     def __init__(self, blob: bytes, file: Writer) -> None:
-        """Write a blob's pieces to a file."""
+        """Write a blob's chunks to a file."""
         self._blob = blob
         self._file = file
         self._waiting = bytearray()
@@ -221,7 +221,7 @@ class Vault:
         return None
 
     def read(self, blob: bytes, offset: int) -> bytes:
-        """Return the bytes of a ciphertext from an offset to the end of its piece, so at most 1 MiB.
+        """Return the bytes of a ciphertext from an offset to the end of its chunk, so at most 1 MiB.
 
         The offset must be below the end of the ciphertext.
 
