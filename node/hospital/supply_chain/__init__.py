@@ -2,20 +2,21 @@
 
 | file | job |
 |---|---|
-| ``parts`` | creates and connects all parts; start here |
-| ``operations`` | makes, packs, ships and receives goods, and corrects mistakes |
+| ``wiring`` | creates and connects all components; start here |
+| ``operations`` | commissions, packs, ships and receives goods, and corrects mistakes |
 | ``dispensing`` | acts on single packs: dispenses them, takes them back, quarantines and recalls them |
-| ``implants`` | follows devices in patients, so that recalls find them |
+| ``implants`` | tracks implanted devices, so that recalls reach their patients |
 | ``lot_stock`` | chooses packs for goods that have only a lot |
-| ``verification`` | chooses a pack's verdict, and tells where it came from |
+| ``verification`` | verifies a pack, and traces its chain of custody |
 | ``inventory`` | lists stock, shipments, recalls and quarantines |
 | ``arrivals`` | lists what a pharmacy can receive and unpack |
-| ``recall_work`` | lists what a pharmacy must do about recalls, and notes what is done |
-| ``sending`` | submits calls to the ledger through another member, so that they do not reveal the holder |
+| ``recall_work`` | lists what a pharmacy must do about recalls, and records what is done |
+| ``sending`` | submits transactions to the ledger through another member, so that they do not reveal the holder |
 | ``deliveries`` | sends messages to other members: about shipments, and reports about recalls |
-| ``recalls`` | writes those reports, and answers each recall once |
+| ``recalls`` | writes those reports, and handles each recall once |
 | ``stock`` | stores keys, labels and terms, and finds the goods that this member holds |
 | ``serials`` | stores and fetches the lists of serial numbers |
+| ``lost_goods`` | recovers commissioned packs that a restored backup lacks |
 | ``epcis`` | reads and stores the events of trading partners |
 
 The sentences and the advice for a verdict are in ``cli/commands/product``, and for the pages in ``node/web/words``.

@@ -14,7 +14,7 @@ SERIALS_LISTED_MAX = 200
 
 
 class Arrivals:
-    """The goods that are on their way to this member, or here in closed containers. Prices are left out."""
+    """The goods that are in transit to this member, or here in closed containers. Prices are left out."""
 
     def __init__(self, ledger: Ledger, book: StockStore, serials: Serials, stock: Stock) -> None:
         """Read only."""

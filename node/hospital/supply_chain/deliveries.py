@@ -1,6 +1,6 @@
 """Messages between members' nodes about goods: keys for shipments, shipments, and stocks of a recalled lot.
 
-The book keeps each message until it was sent, so none is lost if the node stops or a connection breaks.
+The stock store keeps each message until it was sent, so none is lost if the node stops or a connection breaks.
 ``recalls`` writes the reports about recalled lots.
 """
 
@@ -60,7 +60,7 @@ REPORT_SERVICE = PeerService("trade.report", REPORT, RAW, timeout_s=15.0, logger
 
 
 class Deliveries(Follower[bytes]):
-    """Sends messages to partners, and handles theirs. A key is the id of a shipment or of a lot."""
+    """Sends messages to trading partners, and handles theirs. A job is the id of a shipment or of a lot."""
 
     name = "deliveries"
     retry_s = 5.0
@@ -81,7 +81,7 @@ class Deliveries(Follower[bytes]):
 
     @DELIVERY_SERVICE.handler
     async def on_delivery(self, peer: str, delivery: Delivery) -> bytes:
-        """Note a sender's message about a shipment to this member, if the ledger confirms it."""
+        """Record a sender's message about a shipment to this member, if the ledger confirms it."""
         entry = await self._arrived(delivery.shipment)
         parties, state = delivery.terms.parties, self._context.state
         if (
@@ -90,7 +90,7 @@ class Deliveries(Follower[bytes]):
             or not (acts_for(peer, parties.sender, state) and acts_for(self._context.member, parties.receiver, state))
             or not self._book.is_own(entry.transfer.receiver if entry.transfer else entry.holder)
         ):
-            log.warning("%s announced a shipment that the ledger does not know so", peer)
+            log.warning("%s announced a shipment that does not match the ledger", peer)
             return b""
         inside = await trio.to_thread.run_sync(lambda: list(self._stock.inside([delivery.shipment])))
         await self._lists.learn_from(peer, {stock.series for _, holding in inside for stock in holding.stock})
@@ -112,7 +112,7 @@ class Deliveries(Follower[bytes]):
         for holding, entry in inside:
             series = [stock.series for stock in entry.stock]
             self._book.note_holding(holding, series, lineage, labels.get(holding))
-        # Note the terms last: from then on the shipment can be received, and receiving needs the holdings.
+        # Record the terms last: from then on the shipment can be received, and receiving needs the holdings.
         state = self._context.state
         earlier = [
             each for each in delivery.lineage if not acts_for(self._context.member, each.terms.parties.receiver, state)
@@ -151,7 +151,7 @@ class Deliveries(Follower[bytes]):
         elif HOLDINGS.get(self._context.state, each.subject) is not None:
             answer = await self._send(DELIVERY_SERVICE, each.member, each.payload)
         else:
-            return is_late  # The call that ships the goods may still be committed until then.
+            return is_late  # The transaction that ships the goods may still be committed until then.
         return answer == DONE or (answer is not None and is_late)
 
     async def _send(self, service: PeerService[Any, bytes], member: str, payload: bytes) -> bytes | None:
@@ -162,7 +162,7 @@ class Deliveries(Follower[bytes]):
 
     @REPORT_SERVICE.handler
     async def on_report(self, peer: str, report: Report) -> bytes:
-        """Note how much a member has of a lot that this member has recalled or oversees."""
+        """Record how much a member has of a lot that this member has recalled or oversees."""
         lot = LOTS.get(self._context.state, report.lot)
         state = self._context.state
         if lot is None or not (

@@ -1,4 +1,4 @@
-"""A member's acts on single packs: dispense, take back, put into quarantine, recall."""
+"""Operations on single packs: dispensing, returns, quarantine and recall."""
 
 import logging
 from collections import defaultdict
@@ -54,7 +54,7 @@ from storage.ledger import Ledger
 log = logging.getLogger("caretrace.trade")
 
 
-# --- Acts on single packs ---------------------------------------------------------------------------------------------
+# --- Operations on single packs ---------------------------------------------------------------------------------------
 
 
 TOGETHER_MAX = 32
@@ -73,10 +73,10 @@ def patient_commitment(patient: bytes, salt: bytes) -> bytes:
 
 
 class Counter:
-    """The acts of one member on single packs, and on lots that it makes or oversees."""
+    """Dispenses, takes back, decommissions, quarantines and recalls packs for one member."""
 
     def __init__(self, member: str, ledger: Ledger, book: StockStore, stock: Stock, sending: Sending) -> None:
-        """Act for ``member``: find packs with ``stock``, and submit calls with ``sending``."""
+        """Act for ``member``: find packs with ``stock``, and submit transactions with ``sending``."""
         self._member = member
         self._ledger = ledger
         self._book = book
@@ -86,10 +86,10 @@ class Counter:
     async def dispense(
         self, pack: Pack, patient: bytes, *, implanted_by: str | None = None, given_s: int | None = None
     ) -> Submission:
-        """Give a pack to a patient, named by DID. The ledger gets a commitment to the DID, and the book its opening.
+        """Dispense a pack to a patient. The ledger gets a commitment to the DID, and the stock store its opening.
 
-        With ``implanted_by``, which is this member's name, the book also lists the pack as an implant.
-        ``given_s`` reports a pack that was given out while this node was cut off. From protocol version 3 on, a recall
+        With ``implanted_by``, which is this member's name, the stock store also lists the pack as an implant.
+        ``given_s`` reports a pack that was dispensed while this node was offline. From protocol version 3 on, a recall
         does not stop that.
 
         Raises:
@@ -139,7 +139,7 @@ class Counter:
         return done
 
     def give_part(self, pack: Pack, patient: bytes) -> None:
-        """Note that a patient got a part of a pack, so that a recall finds them. The pack stays here.
+        """Record that a patient got a part of a pack, so that a recall finds them. The pack stays here.
 
         Raises:
             TradeError: this member does not hold the pack, or it may not be dispensed.
@@ -187,7 +187,7 @@ class Counter:
         return dispensed.holder
 
     async def decommission(self, packs: Sequence[Pack], ending: Ending) -> list[Submission]:
-        """Take packs out of use for good, with one call for each holding and series.
+        """Decommission packs, with one transaction for each holding and series.
 
         Raises:
             TradeError: this member does not hold one of them.
@@ -232,7 +232,8 @@ class Counter:
         """
         # Looking up a long list takes a second. Use a thread, so that the node can vote meanwhile.
         named = await trio.to_thread.run_sync(self._places_to_put_aside, packs)
-        # The ledger refuses a call if one of its units is already in quarantine. Leave these out, unless all are.
+        # The ledger refuses a transaction if one of its units is already in quarantine. Leave these out, unless all
+        # are.
         new = [(place, series, without(runs, self._series(series).quarantined)) for place, series, runs in named]
         done = []
         for place, series, runs in new if any(runs for *_, runs in new) else named:
@@ -277,7 +278,7 @@ class Counter:
         """Decide about packs in quarantine, as their maker or a regulator.
 
         Raises:
-            TradeError: this node rejects the call.
+            TradeError: this node rejects the transaction.
         """
         return Submission(await self._sending.in_own_name("product.resolve", Resolve(quarantine, finding)))
 
@@ -301,16 +302,16 @@ class Counter:
 
 
 # --- At the pharmacy counter ------------------------------------------------------------------------------------------
-# Gives packs out at the pharmacy counter, notes who did it, and reports later what was given out while cut off.
+# Dispenses packs at the pharmacy counter, records who did it, and reports later what was dispensed while offline.
 
 
 WARD = "Counter"
-"""The ward that gets packs which are given out without a patient's code."""
+"""The ward that gets packs which are dispensed without a patient's code."""
 REPORT_EVERY_S = 10
 
 
 class Handovers(Follower[Unit]):
-    """The acts of pharmacists. Only the book has their DIDs: the ledger does not learn them.
+    """Records what pharmacists dispense and undo. Their DIDs stay in the stock store, off the ledger.
 
     Attributes:
         is_connected: tells whether the node reaches a quorum. Only then does it report the packs of an outage.
@@ -340,7 +341,7 @@ class Handovers(Follower[Unit]):
         self._reporting = trio.Lock()
 
     async def give(self, pack: Pack, pharmacist: bytes, patient: bytes | None, now_s: int, *, later: bool) -> None:
-        """Give a pack out and wait for the ledger. With ``later``, only note it for ``work``.
+        """Dispense a pack and wait for the ledger. With ``later``, only record it for ``work``.
 
         Raises:
             TradeError: this member does not hold the pack, or the ledger refused it or did not answer in time.
@@ -365,7 +366,7 @@ class Handovers(Follower[Unit]):
         await self._settlement.wait_for(done.transaction)
 
     async def undo(self, pack: Pack, pharmacist: bytes, now_s: int) -> None:
-        """Return a pack to stock that was given out by mistake.
+        """Return a pack to stock that was dispensed by mistake.
 
         Raises:
             TradeError: this member has not dispensed it, or the ledger refused it or did not answer in time.
@@ -394,7 +395,7 @@ class Handovers(Follower[Unit]):
             await self._settlement.wait_for(done.transaction)
 
     def current(self, unit: Unit) -> Handover | None:
-        """Return how a pack was given out; None if it is in stock, or was not given out at this counter."""
+        """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)
         return next((each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing)), None)
 
@@ -404,12 +405,12 @@ class Handovers(Follower[Unit]):
 
     @override
     async def keys_due(self) -> list[Unit]:
-        """Return the packs that were given out while cut off, and that the ledger has neither accepted nor refused."""
+        """Return the packs that were dispensed while offline, and that the ledger has neither accepted nor refused."""
         return [Unit(each.series, each.number) for each in self._book.unreported() if each.refusal is None]
 
     @override
     async def work(self, keys: Sequence[Unit]) -> set[Unit]:
-        """Report the packs. A refused pack stays in the book, with the reason."""
+        """Report the packs. A refused pack stays in the stock store, with the reason."""
         for unit in keys:
             async with self._reporting:
                 for each in self._book.unreported(unit):  # It may have been undone meanwhile.
@@ -425,7 +426,9 @@ class Handovers(Follower[Unit]):
                 done = await self._counter.dispense(pack, handover.recipient, given_s=handover.time_s)
                 await self._settlement.wait_for(done.transaction)
         except TradeError as error:
-            log.warning("%s of %s was given out, but is not reported: %s", pack, pack.gtin, error)
+            log.warning(
+                "%s of %s was dispensed offline, and could not be reported to the ledger: %s", pack, pack.gtin, error
+            )
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
                 self._book.close_handover(unit, None, error.code)
                 self._book.note_part(*unit, handover.recipient)  # A recall must still find the patient.

@@ -1,11 +1,11 @@
-"""Follows devices that stay in patients, so that a recall finds them.
+"""Tracks implanted devices, so that a recall reaches their patients.
 
 On the ledger, an implant is a pack that was dispensed to a commitment. The implanting hospital has the opening of the
 commitment. Other hospitals get it only if the patient permits that. If nobody knows a device's serial number, the
-hospital notes only its lot, and the ledger has nothing.
+hospital records only its lot, and the ledger has nothing.
 
-In the patient's trail, a request for their devices is an ordinary look at the list of their records. A line of its own
-would tell all members that the patient has an implant.
+In the patient's audit trail, a request for their devices appears as an ordinary listing of their records. A separate
+kind of entry would tell all members that the patient has an implant.
 """
 
 import logging
@@ -40,7 +40,7 @@ from node.ledger.views.rendering import show_time_ms
 
 IMPLANTS_TIMEOUT_S = 15.0
 IMPLANTS_MAX = 1024
-NO_CONSENT = "the patient has not let {} keep what concerns their safety"
+NO_CONSENT = "the patient has not consented to implant tracking by {} (purpose PATSFTY)"
 _AT_MOST = msgspec.Meta(max_length=IMPLANTS_MAX)
 
 log = logging.getLogger("caretrace.trade")
@@ -55,7 +55,7 @@ class Opening(Value, frozen=True):
 
 
 class LotNote(Value, frozen=True):
-    """A device of which only the lot is known, and when that was noted."""
+    """A device of which only the lot is known, and when that was recorded."""
 
     gtin: Gtin
     lot: LotNumber
@@ -85,7 +85,7 @@ class Implant(msgspec.Struct, frozen=True, kw_only=True):
     """A device in a patient.
 
     ``is_scanned`` says that ``serial`` came from the device. Releases up to 0.5.0 chose one if they got only the lot,
-    and did not note that. ``is_named_by_recall`` says that a recall names ``serial``.
+    and did not record that. ``is_named_by_recall`` says that a recall names ``serial``.
     """
 
     patient: bytes
@@ -99,7 +99,7 @@ class Implant(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Implants:
-    """The implants that a member follows."""
+    """The implants that a member tracks."""
 
     def __init__(
         self,
@@ -110,7 +110,7 @@ class Implants:
         counter: Counter,
         listings: Listings,
     ) -> None:
-        """Follow for the member."""
+        """Track implants for the member."""
         self._context = context
         self._book = book
         self._serials = serials
@@ -119,7 +119,7 @@ class Implants:
         self._listings = listings
 
     async def implant(self, pack: Pack, patient: bytes) -> Submission:
-        """Dispense a device to the patient who gets it, and follow it.
+        """Dispense a device to the patient who gets it, and track it.
 
         Raises:
             TradeError: the patient does not permit it, or this member does not hold the device.
@@ -128,7 +128,7 @@ class Implants:
         return await self._counter.dispense(pack, patient, implanted_by=self._context.member)
 
     def note_by_lot(self, gtin: str, lot: str, expiry: str | None, patient: bytes) -> None:
-        """Note that a patient has one device of a lot, whose serial number is unknown. Nothing is dispensed.
+        """Record that a patient has one device of a lot, whose serial number is unknown. Nothing is dispensed.
 
         Raises:
             TradeError: the patient does not permit it, or the ledger has no such lot or another expiry.
@@ -137,12 +137,12 @@ class Implants:
         entry = self._lots.entry(gtin, lot)
         if expiry is not None:
             check_expiry(entry, expiry)
-        # Each note needs a time of its own: a patient may get two devices of one lot.
+        # Each entry needs a time of its own: a patient may get two devices of one lot.
         time_ms = max([self._context.wall_ms(), *(each.time_ms + 1 for each in self._book.lot_implants(patient))])
         self._book.change_lot_implants(add=[LotImplant(patient, gtin, lot, self._context.member, time_ms)])
 
     def remove_by_lot(self, gtin: str, lot: str, patient: bytes) -> bool:
-        """Remove the newest note that a patient has a device of a lot. Return whether there was one."""
+        """Remove the newest entry that a patient has a device of a lot. Return whether there was one."""
         noted = [each for each in self._book.lot_implants(patient) if (each.gtin, each.lot) == (gtin, lot)]
         self._book.change_lot_implants(remove=noted[-1:])
         return bool(noted)
@@ -155,9 +155,9 @@ class Implants:
         return _may_follow(self._context.state, patient, member, self._context.ledger.head.header.time_ms // 1000)
 
     async def follow(self, patient: bytes, hospital: str) -> bool:
-        """Ask another hospital which devices it has implanted in a patient, and follow them.
+        """Ask another hospital which devices it has implanted in a patient, and track them.
 
-        Return whether it also sent its notes. Releases up to 0.5.0 have none.
+        Return whether it also sent its ``ImplantDetails``. Releases up to 0.5.0 have none.
 
         Raises:
             TradeError: the patient does not permit it, the hospital does not answer, or the ledger contradicts it.
@@ -169,7 +169,7 @@ class Implants:
         except (PeerUnreachableError, DecodeError) as error:
             raise TradeError("product.not_told", f"{hospital}: {error}", "from") from None
         if openings is None:
-            why = "its ledger lacks the consent, or the line about this request. Try again in a minute"
+            why = "its ledger lacks the consent, or the audit entry for this request. Try again in a minute"
             raise TradeError("product.not_told", f"{hospital}: {why}", "from")
         found = {
             patient_commitment(patient, each.salt): Recipient(patient, each.salt, each.series, each.number)
@@ -177,7 +177,7 @@ class Implants:
         }
         # Check each device on the ledger, because the hospital may be wrong or lie.
         if not all(self._dispensing(commitment, given) for commitment, given in found.items()):
-            raise TradeError("product.not_told", f"{hospital} names what the ledger does not know so", "from")
+            raise TradeError("product.not_told", f"{hospital} reported implants that do not match the ledger", "from")
         self._book.note_implants(hospital, found.items())
         notes = await NOTES_SERVICE.ask(self._context.peers, hospital, patient)
         if notes is None:
@@ -205,7 +205,7 @@ class Implants:
 
     @NOTES_SERVICE.handler
     async def on_notes_request(self, peer: str, patient: bytes) -> ImplantNotes | None:
-        """Tell it which of their serial numbers were scanned, and which devices are known only by lot."""
+        """Tell another hospital which serial numbers were scanned, and which devices are known only by lot."""
         if not await self._may_tell(peer, patient):
             return None
         scanned = tuple(filter(self._book.is_scanned, self._own(patient)))
@@ -229,16 +229,16 @@ class Implants:
 
     async def _may_tell(self, peer: str, patient: bytes) -> bool:
         if len(patient) != 32 or not self._may_know(patient, peer):
-            log.warning("%s asks for implants of a patient who has not let it", peer)
+            log.warning("%s requested a patient's implants without their consent", peer)
             return False
-        # Releases up to 0.4.0 ask without a line. They cannot run on a network of version 3.
+        # Releases up to 0.4.0 ask without an audit entry. They cannot run on a network of version 3.
         if version_in_force(self._context.state) >= 3 and not await self._is_noted(patient, peer):
-            log.warning("%s asks for implants, and the patient's trail does not show that", peer)
+            log.warning("%s requested implants without an entry in the patient's audit trail", peer)
             return False
         return True
 
     async def _is_noted(self, patient: bytes, peer: str) -> bool:
-        """Wait until the patient's trail shows that a hospital has looked today, and the patient still permits it."""
+        """Wait until the patient's trail shows a hospital's access of today, and the patient still permits it."""
 
         async def reach(height: int) -> bool:
             return await self._context.commits.wait_above(height - 1) >= height
@@ -250,10 +250,10 @@ class Implants:
         return is_noted and self._may_know(patient, peer)
 
     def listed(self, patient: bytes | None = None, *, recalled: bool = False) -> list[answers.ImplantedDevice]:
-        """Return the implants that this member follows: all of them, those of one patient, or only recalled ones.
+        """Return the implants that this member tracks: all of them, those of one patient, or only recalled ones.
 
         If single devices of a lot are recalled, each implant of it without a scanned serial number is ``possibly``
-        among them, and counts as recalled. A line names the patient only while they permit it.
+        among them, and counts as recalled. An entry names the patient only while they permit it.
         """
         lines = []
         recall_of = cache(self._recall_of)
@@ -318,7 +318,7 @@ class Implants:
         return self._may_know(patient, self._context.member)
 
     def count_recalled(self) -> int:
-        """Return how many of the implants that this member follows are recalled, or possibly recalled."""
+        """Return how many of the implants that this member tracks are recalled, or possibly recalled."""
         return len(self.listed(recalled=True))
 
     async def on_recall(self, event: LotRecalled) -> None:

@@ -31,7 +31,7 @@ class LotSpread(msgspec.Struct):
 
 
 class Inventory:
-    """Lists the entries of the book, each with its current status on the ledger."""
+    """Lists the entries of the stock store, each with its current status on the ledger."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class Inventory:
             return None
         parties = terms.parties
         transfer = entry.on_its_way(self._ledger.head.header.time_ms)
-        # After the answer, a key of the receiver holds the shipment if it was accepted, else a key of the sender.
+        # Afterwards, a key of the receiver holds the shipment if it was accepted, else a key of the sender.
         is_taken = self._book.is_own(entry.holder) == acts_for(self._member, parties.receiver, self._ledger.state)
         answer = "received" if is_taken else "refused"
         status = "on-its-way" if transfer else "returned" if entry.transfer else answer
@@ -161,7 +161,7 @@ class Inventory:
         return LotSpread(holders=holders, here=here)
 
     def given_unusable(self, lot: bytes) -> list[answers.UnusablePack]:
-        """Return the packs of a lot that were reported as given out when they were already unusable.
+        """Return the packs of a lot that were reported as dispensed when they were already unusable.
 
         Reports in blocks that this node does not have are missing.
         """
@@ -178,7 +178,7 @@ class Inventory:
         ]
 
     def recalls(self) -> list[answers.RecallNotice]:
-        """Return the recalls of packs that this member has or has given out, the most serious class first."""
+        """Return the recalls of packs that this member has or has dispensed, the most serious class first."""
         state, found = self._ledger.state, list[answers.RecallNotice]()
         entries = [entry for series in self._book.series() if (entry := SERIES.get(state, series)) is not None]
         of_implants = [lot_id(each.gtin, each.lot) for each in self._implants.listed(recalled=True)]

@@ -1,4 +1,4 @@
-"""Recovers the packs that this member has commissioned and its book does not know, as after a restoration.
+"""Recovers packs that this member has commissioned but its stock store lacks, such as after a restore.
 
 The ledger does not show who has received a shipment, so goods that have arrived since cannot be found this way.
 """
@@ -13,15 +13,15 @@ from node.hospital.supply_chain.stock import StockStore
 from node.hospital.vault.inventory import ACCEPTED, MISSING, Loss
 from node.ledger.contracts.product import lot_of
 
-_ADVICE = "they cannot be shipped or dispensed without their key: put back a newer trade/book.db, if you have one"
+_ADVICE = "they cannot be shipped or dispensed without their key: restore a newer trade/book.db, if you have one"
 _ADVICE_FOR_REST = (
-    "some were packed, shipped or dispensed since: put back a newer trade/book.db, or give those up and get the "
+    "some were packed, shipped or dispensed since: restore a newer trade/book.db, or give those up and get the "
     f"others back with: cat {MISSING} >> {ACCEPTED}"
 )
 
 
 class LostGoods:
-    """Compares one member's book with the ledger."""
+    """Compares one member's stock store with the ledger."""
 
     def __init__(self, member: str, book: StockStore, serials: Serials) -> None:
         """Compare nothing yet."""
@@ -31,9 +31,10 @@ class LostGoods:
         self._settled: set[bytes] = set()
 
     def recover(self, state: StateReader, accepted: Container[str] = ()) -> list[Loss]:
-        """Put lost commissions back into the book, and return those that stay lost. This blocks on the disk.
+        """Put lost commissions back into the stock store, and return those that stay lost. This blocks on the disk.
 
-        If some packs have left a commission, the others return once that loss is ``accepted``. So it stays named.
+        If some packs have left a commission, the others return once that loss is ``accepted``. Until then it is
+        reported.
         """
         found = []
         for series in sorted({*self._serials.series()} - self._settled):

@@ -30,7 +30,7 @@ from node.hospital.supply_chain.stock import Pack, Stock, StockStore, TradeError
 from node.ledger.contracts.product import UNDO_DAYS
 
 CHOSEN_MS = 10 * 60_000
-"""For this long, the call that a unit was chosen for may be pending. Other calls take other units if they can."""
+"""How long a chosen unit's transaction may be pending. Other transactions prefer other units meanwhile."""
 
 _PLACES: Final = ("here", "packed", "arriving")
 
@@ -66,7 +66,7 @@ class LotStock:
         return {series: entry for series, entry in entries if entry is not None and entry.lot == name}
 
     def numbers(self, gtin: str) -> set[str]:
-        """Return the numbers of a product's lots whose lists this node has."""
+        """Return the lot numbers of a product whose lists this node has."""
         state = self._context.state
         lots = {entry.lot for series in self._serials.series(gtin) if (entry := SERIES.get(state, series))}
         return {found.lot for lot in lots if (found := LOTS.get(state, lot))}
@@ -79,7 +79,7 @@ class LotStock:
         """
         self.entry(gtin, lot)
         if not (found := self.series(gtin, lot)):
-            raise TradeError("product.lists_missing", f"this node has no list of the packs of lot {lot}", "lot")
+            raise TradeError("product.lists_missing", f"this node has no serial number list of lot {lot}", "lot")
         return any(map(self._stock.has_serials, found))
 
     def check_new(self, gtin: str, lot: str, *, has_serials: bool) -> None:
@@ -89,7 +89,11 @@ class LotStock:
             TradeError: only some would have serial numbers.
         """
         if self.series(gtin, lot) and self.has_serials(gtin, lot) != has_serials:
-            theirs = "no serial numbers: give a quantity" if has_serials else "serial numbers: name those of these too"
+            theirs = (
+                "no serial numbers: give a quantity"
+                if has_serials
+                else "serial numbers: give serial numbers for these too"
+            )
             raise TradeError("product.serials", f"the other packs of lot {lot} have {theirs}", "serials")
 
     def _unnumbered(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
@@ -135,7 +139,7 @@ class LotStock:
         units = list(islice(found, quantity))
         if len(units) < quantity:
             place = "this member has unpacked" if inside is None else "it directly contains"
-            detail = f"{quantity} packs of lot {lot} are needed, and {place} {len(units)} that can be taken"
+            detail = f"{quantity} packs of lot {lot} are needed, and {place} {len(units)} that are available"
             raise TradeError("product.not_holder", detail, "quantity")
         for unit in units:
             self._chosen_ms.pop(unit, None)  # The order of this dictionary is that of the choices.
@@ -143,7 +147,7 @@ class LotStock:
         return [self._pack(gtin, lot, unit) for unit in units]
 
     def _unchosen_first(self, units: Iterable[Unit]) -> Iterator[Unit]:
-        """Yield the units that no call was chosen for, and then the others, the oldest choice first."""
+        """Yield the units that no transaction was chosen for, and then the others, the oldest choice first."""
         chosen = set[Unit]()
         for unit in units:
             if unit in self._chosen_ms:
@@ -163,7 +167,7 @@ class LotStock:
                     yield from _units_in(series, without(entry.runs_of(series), gone[series]))
 
     def _unreported(self) -> defaultdict[bytes, Runs]:
-        """Return, by series, the units that were given out while cut off. The ledger still has them in stock."""
+        """Return, by series, the units that were dispensed while offline. The ledger still has them in stock."""
         numbers = defaultdict[bytes, list[int]](list)
         for each in self._book.unreported():
             if each.refusal is None:
@@ -171,7 +175,7 @@ class LotStock:
         return defaultdict(tuple, {series: runs_of(found) for series, found in numbers.items()})
 
     def samples(self, gtin: str, lot: str) -> list[Pack]:
-        """Return a pack of each way on which packs of a lot came here, or are coming. Nothing is chosen by that.
+        """Return one pack for each route by which a lot came here, or is coming. This reserves no pack.
 
         Raises:
             TradeError: the packs of this lot have serial numbers.

@@ -1,6 +1,6 @@
-"""A member's acts on goods in the supply chain: make, pack, ship, receive, and correct mistakes.
+"""Supply chain operations: commission, pack, ship, receive, and correct mistakes.
 
-People name packs by serial number and containers by SSCC. ``counter`` has the acts on single packs.
+People name packs by serial number and containers by SSCC. ``dispensing`` has the operations on single packs.
 """
 
 import logging
@@ -106,9 +106,9 @@ class Agreement(NamedTuple):
 class Shipping:
     """Commissions, packs, ships and receives the goods of one member.
 
-    Each act submits one call and returns its id at once. The receipt shows whether the ledger accepted the call. The
-    node notes the result in the book before it sends the call, and sends messages to partners once the call is on the
-    ledger.
+    Each operation submits one transaction and returns its id at once. The receipt shows whether the ledger accepted it.
+    The node records the result in the stock store before it sends the transaction, and sends messages to partners after
+    the commit.
     """
 
     def __init__(
@@ -184,7 +184,7 @@ class Shipping:
             raise TradeError("product.already_commissioned", f"{taken} was already commissioned", "serials")
 
     def _is_taken(self, series: bytes) -> bool:
-        """Tell whether a series is on the ledger, or its call is pending. The lists of refused series are kept too."""
+        """Tell whether a series is on the ledger, or pending. The lists of refused series are kept too."""
         if SERIES.get(self._context.state, series) is not None:
             return True
         tx_id, not_after_s = self._commissioned.get(series, (b"", 0))
@@ -208,7 +208,7 @@ class Shipping:
         """Pack selected goods into a new closed container with a label.
 
         Raises:
-            TradeError: this node rejects the call.
+            TradeError: this node rejects the transaction.
         """
         note = partial(self._note_made, selection, sscc)
         tx_id = await self._sending.as_holder("product.pack", PackCall(selection.goods), selection.keys, note)
@@ -272,10 +272,10 @@ class Shipping:
     ) -> Submission:
         """Ship selected goods to another member, whose key ``receiver`` will hold them.
 
-        With ``back``, they are unusable goods, and the receiver approves their return by paying for the call.
+        With ``back``, they are unusable goods, and the receiver approves their return by paying for the transaction.
 
         Raises:
-            TradeError: the shipment is too large, or this node rejects the call.
+            TradeError: the shipment is too large, or this node rejects the transaction.
         """
         now_s = self._context.ledger.head.header.time_ms // 1000
         terms = new_terms(self._context.member, to, now_s, agreed.documents, agreed.price)
@@ -332,7 +332,7 @@ class Shipping:
         return Submission(await self._sending.as_holder("product.receive", Receive(shipment, accept), [key]), shipment)
 
 
-# --- Answering a part of a shipment -----------------------------------------------------------------------------------
+# --- Receiving or cancelling a part of a shipment ---------------------------------------------------------------------
 
 
 CANCEL_SERVICE = PeerService("trade.cancel", RAW, RAW, timeout_s=15.0, logger=log.name)
@@ -358,7 +358,7 @@ class PartialReceipts:
         sending: Sending,
         settlement: Settlement,
     ) -> None:
-        """Answer for the member."""
+        """Act for the member."""
         self._context = context
         self._book = book
         self._stock = stock
@@ -464,7 +464,7 @@ class PartialReceipts:
         return await self._ship_again(shipment, entry, Selection(rest, (entry.holder,)))
 
     async def report_loss(self, shipment: bytes) -> list[Submission]:
-        """Put all packs that are still on their way in a shipment into quarantine, as its sender or its receiver.
+        """Put all packs that are still in transit in a shipment into quarantine, as its sender or its receiver.
 
         Raises:
             TradeError: this member is neither, all packs are in quarantine, or the protocol version is below 3.
@@ -550,7 +550,9 @@ def _divided(shipment: bytes, entry: HoldingEntry, things: Things) -> tuple[Good
     """Return the goods that are named, and the rest of a shipment."""
     named = runs_by_series(things.units)
     if not all(contain(entry.runs_of(series), runs) for series, runs in named.items()):
-        raise TradeError("product.not_holder", "some of these packs do not lie open in the shipment", "packs")
+        raise TradeError(
+            "product.not_holder", "some of these packs are not in the shipment, or are in a container", "packs"
+        )
     left = {stock.series: without(stock.runs, named.get(stock.series, ())) for stock in entry.stock}
     others = tuple(holding for holding in entry.holdings if holding not in things.holdings)
     return goods_of(shipment, named, tuple(things.holdings)), goods_of(shipment, left, others)
@@ -567,7 +569,7 @@ class Contents:
     """
 
     def __init__(self, book: StockStore, stock: Stock, desk: Shipping, settlement: Settlement) -> None:
-        """Open and close containers at ``desk``."""
+        """Open and close containers with ``desk``, the shipping service."""
         self._book = book
         self._stock = stock
         self._desk = desk
@@ -629,7 +631,7 @@ class Contents:
             return [await self._desk.unpack(sscc)]
         check_keys(selection.keys)
         try:
-            # Do not open the container if its contents are too large for the call that closes it again.
+            # Do not open the container if its contents are too large for the transaction that closes it again.
             METHODS["product.pack"].form.decode(encode(PackCall(selection.goods)))
         except DecodeError:
             detail = f"the container {sscc} holds too many separate packs to be closed again: unpack it as a whole"
@@ -643,13 +645,13 @@ def _lies_in(held: OwnHolding, unit: Unit) -> bool:
     return holds(held.entry.runs_of(unit.series), unit.number)
 
 
-# --- Acts on all packs in a container ---------------------------------------------------------------------------------
+# --- Operations on all packs in a container ---------------------------------------------------------------------------
 
 
 class Containers:
     """Recalls, quarantines or destroys all packs in a closed container.
 
-    The ledger recalls, quarantines and ends units, not containers. So each act first looks up the contents of the
+    The ledger recalls, quarantines and ends units, not containers. So each operation first looks up the contents of the
     container.
     """
 
@@ -677,7 +679,7 @@ class Containers:
         entries = (HOLDINGS.get(self._ledger.state, holding) for holding in self._book.labelled(sscc))
         full = (entry for entry in entries if entry is not None and (entry.stock or entry.holdings))
         if any(self._stock.key_of(self._ledger.state, entry) for entry in full):
-            detail = f"container {sscc} was opened, and goods from it are still here: name those that are meant"
+            detail = f"container {sscc} was opened, and goods from it are still here: name them individually"
             raise TradeError("product.open", detail, "sscc")
 
     def _closed(self, sscc: str) -> list[tuple[int, bytes]]:
@@ -719,7 +721,7 @@ class Containers:
         return [Submission(await self._sending.in_own_name("product.recall", call)) for call in dict.fromkeys(calls)]
 
     async def put_aside(self, sscc: str, reason: Reason) -> list[Submission]:
-        """Put all packs in a container into quarantine. From protocol version 3 on, it may be on its way.
+        """Put all packs in a container into quarantine. From protocol version 3 on, it may be in transit.
 
         Raises:
             TradeError: this member does not hold the container, or it is in another closed one. Then nothing changes.
@@ -796,14 +798,14 @@ class Lots:
     """Corrects and connects the lots of one member. Requires protocol version 3."""
 
     def __init__(self, ledger: Ledger, stock: Stock, sending: Sending) -> None:
-        """Find packs with ``stock``, and submit calls with ``sending``."""
+        """Find packs with ``stock``, and submit transactions with ``sending``."""
         self._ledger = ledger
         self._stock = stock
         self._sending = sending
 
     @property
     def is_supported(self) -> bool:
-        """Whether the network's protocol version has these calls."""
+        """Whether the network's protocol version has these transactions."""
         return version_in_force(self._ledger.state) >= 3
 
     async def correct(self, pack: Pack, lot: str, expiry_s: int | None) -> Submission:
@@ -851,7 +853,7 @@ class Mistakes:
     """Undoes dispensings, decommissionings and commissions of one member, while it still has the goods."""
 
     def __init__(self, ledger: Ledger, book: StockStore, stock: Stock, sending: Sending) -> None:
-        """Find packs with ``stock``, and submit calls with ``sending``."""
+        """Find packs with ``stock``, and submit transactions with ``sending``."""
         self._ledger = ledger
         self._book = book
         self._stock = stock

@@ -1,4 +1,4 @@
-"""Lists what a pharmacy must do about each recall, and notes who has done it."""
+"""Lists what a pharmacy must do about each recall, and records who has done it."""
 
 from caretrace.answers.product import RecallNotice, RecallTask
 from caretrace.keys.did import encode_did

@@ -1,4 +1,4 @@
-"""Follows recalls: reports how many recalled packs this member has, and stops the packs that it made from them."""
+"""Handles recalls: reports how many recalled packs this member has, and stops the packs that it made from them."""
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -54,7 +54,7 @@ def _own_series(book: StockStore, state: StateReader) -> Iterator[tuple[bytes, S
 
 
 class RecallReports(Follower[bytes | Event]):
-    """Keeps this member's reports about recalled lots true. A key is an event of a new block, or the id of a lot."""
+    """Keeps this member's reports about recalled lots current. A job is an event of a new block, or a lot id."""
 
     name = "recall_reports"
     ends_node = True
@@ -70,7 +70,7 @@ class RecallReports(Follower[bytes | Event]):
     def keys_in(self, block: CommittedBlock) -> Iterator[Event]:
         """Yield the recalls, and the events that may have moved recalled packs."""
         for call, event in block.events("product."):
-            # A pack that was given out during an outage may be recalled by now.
+            # A pack that was dispensed during an outage may be recalled by now.
             is_late = isinstance(event, UnitDispensed) and call.method.name == "product.dispense/2"
             if is_late or isinstance(event, Movement | LotRecalled | UnusableDispensed):
                 yield event
@@ -94,7 +94,7 @@ class RecallReports(Follower[bytes | Event]):
             if isinstance(event, LotRecalled):
                 yield from self._report(event.lot_id, self._book.series())
             elif isinstance(event, UnusableDispensed):
-                words = "a pack of lot %s of %s was given out unchecked, and is %s: caretrace product lot"
+                words = "a pack of lot %s of %s was dispensed offline, and is %s: caretrace product lot"
                 log.warning(words, event.lot, event.gtin, event.reason)
 
     def _series_by_lot(self) -> dict[bytes, list[bytes]]:
@@ -191,9 +191,9 @@ class RecallReports(Follower[bytes | Event]):
         }
 
 
-# --- Answers ----------------------------------------------------------------------------------------------------------
-# A second answer to a recall would put packs aside again that the member has cleared since. So the book stores the time
-# up to which recalls are answered, and the periods before it that this node has missed.
+# --- Handling each recall once ----------------------------------------------------------------------------------------
+# Handling a recall twice would quarantine packs again that the member has cleared since. So the stock store has the
+# time up to which recalls are handled, and the earlier periods that this node has missed.
 
 
 class Recall(NamedTuple):
@@ -204,10 +204,10 @@ class Recall(NamedTuple):
 
 
 class RecallAnswers(Follower[Recall | MissedPeriod]):
-    """Answers each recall once.
+    """Passes each recall to the listeners once.
 
     Attributes:
-        listeners: a recall counts as answered when these functions have returned.
+        listeners: a recall counts as handled when these functions have returned.
     """
 
     name = "recall_answers"
@@ -218,7 +218,7 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
     def __init__(
         self, context: MemberContext, book: StockStore, *listeners: Callable[[LotRecalled], Awaitable[None]]
     ) -> None:
-        """Answer nothing before ``run``."""
+        """Handle nothing before ``run``."""
         super().__init__(context)
         self.listeners = list(listeners)
         self._book = book
@@ -238,7 +238,7 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
 
     @override
     async def work(self, keys: Sequence[Recall | MissedPeriod]) -> list[MissedPeriod]:
-        """Answer the recalls. A period is unfinished while its blocks are missing."""
+        """Handle the recalls. A period is unfinished while its blocks are missing."""
         unfinished = [key for key in keys if isinstance(key, MissedPeriod) and not await self._search(key)]
         recalls = [key for key in keys if isinstance(key, Recall)]
         await self._answer(recalls)
@@ -252,7 +252,7 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
                 await listener(recall.event)
 
     async def _search(self, period: MissedPeriod) -> bool:
-        """Answer the recalls of a period that this node can find. Queue the part whose blocks it lacks."""
+        """Handle the recalls of a period that this node can find. Queue the part whose blocks it lacks."""
         head_ms, stored_from_ms = self._context.ledger.head.header.time_ms, self._stored_from_ms()
         is_overdue = head_ms > period.until_ms + HISTORY_WAIT_MS
         if head_ms < period.until_ms or (period.only_packs and stored_from_ms > period.until_ms and not is_overdue):

@@ -1,8 +1,8 @@
-"""Submits calls about goods without revealing who holds them (docs/adr/0039-keys-that-hold.md).
+"""Submits transactions about goods without revealing who holds them (docs/adr/0039-keys-that-hold.md).
 
-The keys that hold the goods sign the call. Every call also names a payer, and this must not be the holder. So the
-node asks another member, picked at random, to sign as payer and to submit the call. Only this member learns who the
-holder is.
+The keys that hold the goods sign the transaction. Every transaction also names a payer, and this must not be the
+holder. So the node asks another member, picked at random, to sign as payer and to submit the transaction. Only this
+member learns who the holder is.
 """
 
 import logging
@@ -50,11 +50,11 @@ PAYERS_ASKED_MAX = 2
 LIFETIME_S = 600
 
 Note = Callable[[bytes], Awaitable[None]]
-"""Notes the result of a transaction, given its id, before the transaction is submitted."""
+"""Records the result of a transaction, given its id, before the transaction is submitted."""
 
 
 class Submission(NamedTuple):
-    """The id of a submitted call, with the holding that it creates or changes, and the quarantine that it opens."""
+    """A submitted transaction's id, the holding that it creates or changes, and the quarantine that it opens."""
 
     transaction: bytes
     holding: bytes | None = None
@@ -62,7 +62,7 @@ class Submission(NamedTuple):
 
 
 class UnpaidCall(Value, frozen=True):
-    """A call that the payer has not signed yet. The payer is its last signer; all others have signed."""
+    """A transaction that the payer has not signed yet. The payer is its last signer; all others have signed."""
 
     body: Annotated[bytes, msgspec.Meta(max_length=BODY_BYTES_MAX)]
     signatures: Annotated[tuple[Bytes64, ...], msgspec.Meta(min_length=1, max_length=3)]
@@ -75,7 +75,7 @@ HAND_IN_SERVICE = PeerService("trade.hand-in", RAW, RAW, PAYER_TIMEOUT_S, logger
 
 
 class Sending:
-    """Submits this member's calls, and signs as payer for other members."""
+    """Submits this member's transactions, and signs as payer for other members."""
 
     def __init__(self, context: MemberContext, book: StockStore, owed: OwedCalls) -> None:
         """Sign with the keys of ``book``. ``owed`` signs recalls again until they are committed."""
@@ -90,11 +90,11 @@ class Sending:
 
     @property
     def not_after_s(self) -> int:
-        """When a call that is made now expires, in seconds since 1970."""
+        """When a transaction that is made now expires, in seconds since 1970."""
         return self.now_s + LIFETIME_S
 
     async def in_own_name(self, method: str, arguments: Value, note: Note | None = None) -> bytes:
-        """Submit a call that only the member's service key signs. Return its id.
+        """Submit a transaction that only the member's service key signs. Return its id.
 
         Raises:
             TradeError: this node rejects it.
@@ -120,7 +120,7 @@ class Sending:
         *,
         paid_by: str | None = None,
     ) -> bytes:
-        """Submit a call that the keys of the goods sign. Return its id.
+        """Submit a transaction that the keys of the goods sign. Return its id.
 
         Raises:
             TradeError: this node rejects it, or the member ``paid_by`` has to pay and does not.
@@ -160,12 +160,12 @@ class Sending:
             signature = await PAY_SERVICE.request(self._context.peers, payer, unpaid)
             verify_signature(member.service_key, signing_preimage(unpaid.body), signature)
         except (PeerUnreachableError, SignatureError) as error:
-            log.info("%s does not pay for a call: %s", payer, error)
+            log.info("%s did not sign as payer of a transaction: %s", payer, error)
             return None
         return signature
 
     async def _submit_through(self, payer: str, envelope: bytes, tx_id: bytes) -> None:
-        """Ask the payer to submit a call. If it does not confirm, submit the same transaction here: it counts once."""
+        """Ask the payer to submit a transaction. If it does not confirm, submit the same one here: it counts once."""
         if payer == self._context.member or await HAND_IN_SERVICE.ask(self._context.peers, payer, envelope) != tx_id:
             await self._submit_here(envelope)
 
@@ -176,21 +176,21 @@ class Sending:
 
     @PAY_SERVICE.handler
     async def on_pay_request(self, peer: str, unpaid: UnpaidCall) -> bytes:
-        """Sign as payer of a member's call about goods. Answer other requests with nothing."""
+        """Sign as payer of a member's transaction about goods. Answer other requests with nothing."""
         try:
             signature = sign_body(unpaid.body, self._context.custodian.service_seed)
             transaction = decode_transaction(encode_envelope(unpaid.body, (*unpaid.signatures, signature)))
             transaction.verify_signatures()
         except (DecodeError, SignatureError) as error:
-            log.warning("%s asked us to pay for what is no call: %s", peer, error)
+            log.warning("%s asked this node to sign as payer of an invalid transaction: %s", peer, error)
             return b""
         if not self._is_about_goods(transaction):
-            log.warning("%s asked us to pay for a call that we do not pay for", peer)
+            log.warning("%s asked this node to sign as payer of an ineligible transaction", peer)
             return b""
         return signature
 
     def _is_about_goods(self, transaction: Transaction) -> bool:
-        """Check that our signature would only pay for a call, not authorise it: other keys must sign before us.
+        """Check that our signature only pays for a transaction, and does not authorise it: others must sign first.
 
         The payer of a return does authorise it. Attack: a holder gets our signature to sell recalled packs to others.
         """
@@ -208,16 +208,16 @@ class Sending:
 
     @HAND_IN_SERVICE.handler
     async def on_hand_in_request(self, peer: str, payload: bytes) -> bytes:
-        """Submit a call that this member pays for. Answer with its id, or with nothing if it was rejected."""
+        """Submit a transaction that this member pays for. Answer with its id, or with nothing if it was rejected."""
         if len(payload) > ENVELOPE_BYTES_MAX:
-            log.warning("%s asked us to hand in what is no call", peer)
+            log.warning("%s asked this node to submit an oversized transaction", peer)
             return b""
         (answer,) = await self._context.submit((payload,))
         return answer if isinstance(answer, bytes) else b""
 
 
 class Settlement:
-    """Waits until the ledger has accepted submitted calls."""
+    """Waits until the ledger has accepted submitted transactions."""
 
     def __init__(self, ledger: Ledger, commits: CommitFeed) -> None:
         """Read only."""
@@ -225,7 +225,7 @@ class Settlement:
         self._commits = commits
 
     async def wait_for(self, tx_id: bytes) -> None:
-        """Wait until the ledger has accepted a call.
+        """Wait until the ledger has accepted a transaction.
 
         Raises:
             TradeError: the ledger refused it, or it is in no block in time.

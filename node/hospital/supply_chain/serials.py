@@ -92,7 +92,7 @@ def root_of(serials: Sequence[str]) -> bytes:
 
 
 class Serials:
-    """The lists that this node has."""
+    """Stores the serial number lists of commissioned series in SQLite."""
 
     def __init__(self, path: Path) -> None:
         """Open the file, or create it."""
@@ -213,12 +213,12 @@ class Serials:
             return [row[0] for row in self._reading.execute("SELECT gtin FROM products UNION SELECT gtin FROM lists")]
 
     def note_products(self, gtins: Iterable[str]) -> None:
-        """Note that this node wants the lists of some products."""
+        """Record that this node wants the lists of some products."""
         with self._lock, self._file:
             self._file.executemany("INSERT OR IGNORE INTO products VALUES (?, 0)", [(gtin,) for gtin in gtins])
 
     def note_known(self, gtin: str, height: int) -> None:
-        """Note that all lists of a product up to a height are here."""
+        """Record that all lists of a product up to a height are here."""
         with self._lock, self._file:
             self._file.execute("INSERT OR REPLACE INTO products VALUES (?, ?)", (gtin, height))
 
@@ -278,7 +278,7 @@ class Lists(Follower[str]):
 
     @override
     async def keys_due(self) -> list[str]:
-        """Return the known products that have unread calls in the stored blocks.
+        """Return the known products that have unread transactions in the stored blocks.
 
         The state has no list of products. One that is new in a missed block is learned by its first delivery or scan.
         """
@@ -331,7 +331,7 @@ class Lists(Follower[str]):
         for member in dict.fromkeys((present_name(event.member, self._context.state), *others)):
             if member != self._context.member and await self._fetch_from(member, event.series, series, lot):
                 return True
-        log.warning("nobody gives the serial numbers of %s, lot %s", event.gtin, event.lot)
+        log.warning("no member could send the serial numbers of %s, lot %s", event.gtin, event.lot)
         return False
 
     async def learn_from(self, member: str, shipped: Iterable[bytes]) -> None:
@@ -352,7 +352,9 @@ class Lists(Follower[str]):
         if serials is None:
             return False
         if len(serials) != series.count or await trio.to_thread.run_sync(root_of, serials) != series.root:
-            log.warning("%s gave another list than was commissioned as lot %s of %s", member, lot.lot, lot.gtin)
+            log.warning(
+                "%s sent serial numbers that do not match the ledger for lot %s of %s", member, lot.lot, lot.gtin
+            )
             return False
         await self.keep(series_id, lot.gtin, serials)
         return True
@@ -370,7 +372,7 @@ class Lists(Follower[str]):
         if is_moot or all(map(self._is_aside, units)):
             return
         first, second = (SerialPosition(*unit, self._serials.path(unit)) for unit in (double.first, double.second))
-        log.warning("a serial number was given twice; it is reported")
+        log.warning("a serial number was commissioned twice; reporting it to the ledger")
         await self._context.send(ExposeSerial(double.serial, first, second), self._context.now_s() + REPORT_LIFETIME_S)
 
     def _is_aside(self, unit: Unit) -> bool:

@@ -1,7 +1,7 @@
-"""A member's own book of its goods, and what the member holds now according to book and ledger.
+"""A member's private stock store (``book.db``), and what the member holds according to it and the ledger.
 
 ``StockStore`` has what the ledger must not know: the keys that hold the goods, the labels of containers, and the terms
-of shipments. ``Stock`` uses these keys to find packs and containers on the ledger.
+of shipments. ``StockLocator`` uses these keys to find packs and containers on the ledger.
 """
 
 import hmac
@@ -66,7 +66,7 @@ class Parties(Value, frozen=True):
     salt: Bytes16
 
     def digest(self) -> bytes:
-        """Commit to it."""
+        """Return the salted commitment to these fields."""
         return tagged_digest(b"CARETRACE/parties/1", encode(self))
 
 
@@ -77,7 +77,7 @@ class Price(Value, frozen=True):
     salt: Bytes16
 
     def digest(self) -> bytes:
-        """Commit to it."""
+        """Return the salted commitment to the price."""
         return tagged_digest(b"CARETRACE/price/1", encode(self))
 
 
@@ -130,7 +130,7 @@ def new_terms(sender: str, receiver: str, time_s: int, documents: tuple[str, ...
     return Terms(parties, Price(price, random(SALT_BYTES)))
 
 
-# --- The book ---------------------------------------------------------------------------------------------------------
+# --- The stock store --------------------------------------------------------------------------------------------------
 
 
 SEED_BYTES = 32
@@ -174,7 +174,7 @@ _NOT_ADOPTED = ("own_reports", "outbox", "answered")
 
 
 class MissedPeriod(NamedTuple):
-    """Block times whose recalls may be unanswered. With ``only_packs``, those of whole lots are answered."""
+    """Block times whose recalls may be unhandled. With ``only_packs``, recalls of whole lots are handled."""
 
     after_ms: int
     until_ms: int
@@ -202,7 +202,7 @@ class Recipient(NamedTuple):
 
 
 class LotImplant(NamedTuple):
-    """A patient's device whose serial number is unknown, the hospital that implanted it, and when it noted that."""
+    """A patient's device whose serial number is unknown, the hospital that implanted it, and when it recorded that."""
 
     patient: bytes
     gtin: str
@@ -212,7 +212,7 @@ class LotImplant(NamedTuple):
 
 
 class Handover(msgspec.Struct, frozen=True, kw_only=True):
-    """A pharmacist's act at the counter: ``give`` or ``undo``.
+    """A pharmacist's operation at the counter: ``give`` or ``undo``.
 
     ``tx_id`` is None while a pack is not reported, and empty if it was undone before that.
     """
@@ -230,14 +230,14 @@ class Handover(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StockStore:
-    """The SQLite file of the book. Its keys are sealed to the member's encryption key.
+    """The SQLite file ``book.db``. The keys in it are wrapped for the member's encryption key.
 
-    Only the ledger decides whether a holding exists and who has it. So the node notes the result of a call here before
-    it sends the call, and a crash loses nothing.
+    Only the ledger decides whether a holding exists and who has it. So the node records the result of a transaction
+    here before it sends the transaction, and a crash loses nothing.
     """
 
     def __init__(self, path: Path, custodian: Custodian) -> None:
-        """Open the book of a member, or create it."""
+        """Open the stock store of a member, or create it."""
         self._file = _SCHEMA.open(path)
         self._lock = Lock()
         self._custodian = custodian
@@ -247,7 +247,7 @@ class StockStore:
         self._file.close()
 
     def adopt(self, path: Path) -> None:
-        """Add a predecessor's keys, goods and implants from its book. What is in this book stays."""
+        """Add a predecessor's keys, goods and implants from its stock store. Existing rows stay."""
         with self._lock, _SCHEMA.attached(self._file, path):
             for (table,) in self._file.execute("SELECT name FROM main.sqlite_master WHERE type = 'table'").fetchall():
                 if table not in _NOT_ADOPTED:
@@ -284,13 +284,13 @@ class StockStore:
         """Return the seed of a key of this member.
 
         Raises:
-            SealError: the file was changed, or sealed to another member's key.
+            SealError: the file was changed, or the seed is wrapped for another member's key.
         """
         ((sealed,),) = self._rows("SELECT sealed FROM keys WHERE public = ?", public)
         return open_at_rest(self._custodian.encryption_secrets, sealed, public)
 
     def damaged_keys(self) -> list[bytes]:
-        """Return the keys whose seeds do not open."""
+        """Return the keys whose seeds cannot be unwrapped."""
         damaged = []
         for public, sealed in self._rows("SELECT CAST(public AS BLOB), CAST(coalesce(sealed, '') AS BLOB) FROM keys"):
             try:
@@ -306,7 +306,7 @@ class StockStore:
     def note_holding(
         self, holding: bytes, series: Iterable[bytes], lineage: Iterable[bytes] = (), sscc: str | None = None
     ) -> None:
-        """Note a holding, with the series of the units directly in it, the shipments that brought them, and a label."""
+        """Record a holding, with the series directly in it, the shipments that brought them, and a label."""
         with self._lock, self._file:
             self._file.execute(
                 "INSERT INTO holdings VALUES (?, ?) ON CONFLICT DO UPDATE SET sscc = coalesce(excluded.sscc, sscc)",
@@ -316,19 +316,19 @@ class StockStore:
             self._file.executemany("INSERT OR IGNORE INTO lineage VALUES (?, ?)", [(holding, each) for each in lineage])
 
     def holdings(self) -> list[bytes]:
-        """Return all holdings that were ever noted."""
+        """Return all holdings that were ever recorded."""
         return [row[0] for row in self._rows("SELECT holding FROM holdings")]
 
     def knows(self, holding: bytes) -> bool:
-        """Return whether a holding was ever noted."""
+        """Return whether a holding was ever recorded."""
         return bool(self._rows("SELECT 1 FROM holdings WHERE holding = ?", holding))
 
     def holdings_with(self, series: bytes) -> list[bytes]:
-        """Return the holdings that had units of a series directly in them when they were noted."""
+        """Return the holdings that had units of a series directly in them when they were recorded."""
         return [row[0] for row in self._rows("SELECT holding FROM places WHERE series = ?", series)]
 
     def forget_place(self, series: bytes, holding: bytes) -> None:
-        """Note that a holding has no unit of a series any more. A holding never gains units."""
+        """Record that a holding has no unit of a series any more. A holding never gains units."""
         self._write("DELETE FROM places WHERE series = ? AND holding = ?", [(series, holding)])
 
     def labelled(self, sscc: str) -> list[bytes]:
@@ -350,7 +350,7 @@ class StockStore:
         return [row[0] for row in self._rows("SELECT shipment FROM lineage WHERE holding = ?", holding)]
 
     def note_terms(self, shipments: Iterable[EarlierShipment]) -> None:
-        """Note the terms of shipments. Terms that are already stored stay, because they may include the price."""
+        """Record the terms of shipments. Terms that are already stored stay, because they may include the price."""
         rows = [(each.shipment, encode(each.terms)) for each in shipments]
         self._write("INSERT OR IGNORE INTO shipments VALUES (?, ?)", rows)
 
@@ -360,7 +360,7 @@ class StockStore:
         return TERMS.decode(rows[0][0]) if rows else None
 
     def note_arrival(self, shipment: bytes, time_ms: int) -> None:
-        """Note when a shipment, or the first part of it, arrived here."""
+        """Record when a shipment, or the first part of it, arrived here."""
         statement = (
             "INSERT INTO arrivals VALUES (?, ?) ON CONFLICT DO UPDATE SET time_ms = min(time_ms, excluded.time_ms)"
         )
@@ -372,11 +372,11 @@ class StockStore:
         return rows[0][0] if rows else None
 
     def shipments(self) -> list[bytes]:
-        """Return all shipments that were noted."""
+        """Return all shipments that were recorded."""
         return [row[0] for row in self._rows("SELECT shipment FROM shipments")]
 
     def note_patient(self, commitment: bytes, given: Recipient) -> None:
-        """Note who gets a unit. This opens the commitment on the ledger."""
+        """Record who gets a unit. This opens the commitment on the ledger."""
         self._write("INSERT INTO patients VALUES (?, ?, ?, ?, ?)", [(commitment, *given)])
 
     def given(self, commitment: bytes) -> Recipient | None:
@@ -385,47 +385,47 @@ class StockStore:
         return Recipient(*rows[0]) if rows else None
 
     def given_of(self, series: bytes) -> list[tuple[bytes, Recipient]]:
-        """Return who got units of a series here, by commitment. Some of these calls may be pending or refused."""
+        """Return who got units of a series here, by commitment. Some dispensings may be pending or refused."""
         rows = self._rows("SELECT commitment, patient, salt, series, number FROM patients WHERE series = ?", series)
         return [(row[0], Recipient(*row[1:])) for row in rows]
 
     def note_handover(self, handover: Handover) -> None:
-        """Note an act at the counter. A pack waits for its report only once."""
+        """Record an operation at the counter. A pack waits for its report only once."""
         self._write(
             "INSERT OR IGNORE INTO handovers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", [msgspec.structs.astuple(handover)]
         )
 
     def handovers(self, unit: Unit) -> list[Handover]:
-        """Return the acts at the counter about a unit."""
+        """Return the operations at the counter about a unit."""
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE series = ? AND number = ?", *unit)]
 
     def unreported(self, unit: Unit | None = None) -> list[Handover]:
-        """Return the packs that were given out while cut off and are not on the ledger: all, or only this one."""
+        """Return the packs that were dispensed while offline and are not on the ledger: all, or only this one."""
         if unit is not None:
             return [each for each in self.handovers(unit) if each.tx_id is None]
         return [_handover(row) for row in self._rows("SELECT * FROM handovers WHERE tx_id IS NULL")]
 
     def close_handover(self, unit: Unit, tx_id: bytes | None, refusal: str | None = None) -> None:
-        """Note the result of a unit's report: its transaction, or the code of its refusal."""
+        """Record the result of a unit's report: its transaction, or the code of its refusal."""
         statement = "UPDATE OR REPLACE handovers SET tx_id = ?, refusal = ? WHERE series = ? AND number = ?"
         self._write(f"{statement} AND tx_id IS NULL", [(tx_id, refusal, *unit)])
 
     def note_ending(self, ending: bytes, series: bytes, runs: Runs) -> None:
-        """Note units that this member takes out of use, and the id of that call."""
+        """Record units that this member takes out of use, and the id of that transaction."""
         rows = [(series, run.first, run.count, ending) for run in runs]
         self._write("INSERT OR IGNORE INTO endings VALUES (?, ?, ?, ?)", rows)
 
     def endings(self, unit: Unit) -> list[bytes]:
-        """Return the ids of this member's calls that take a unit out of use. Some may be pending or refused."""
+        """Return the ids of this member's decommissionings of a unit. Some may be pending or refused."""
         query = "SELECT ending FROM endings WHERE series = ? AND first <= ? AND first + count > ?"
         return [row[0] for row in self._rows(query, unit.series, unit.number, unit.number)]
 
     def endings_of(self, series: bytes) -> list[bytes]:
-        """Return the same for all units of a series."""
+        """Return the ids of this member's decommissionings in a series."""
         return [row[0] for row in self._rows("SELECT DISTINCT ending FROM endings WHERE series = ?", series)]
 
     def note_part(self, series: bytes, number: int, patient: bytes) -> None:
-        """Note that a patient got a part of a pack, which stays here."""
+        """Record that a patient got a part of a pack, which stays here."""
         self._write("INSERT OR IGNORE INTO parts VALUES (?, ?, ?)", [(series, number, patient)])
 
     def parts_of(self, series: bytes) -> list[tuple[int, bytes]]:
@@ -444,26 +444,26 @@ class StockStore:
         return rows[0][0] if rows else None
 
     def note_implants(self, hospital: str, implants: Iterable[tuple[bytes, Recipient]]) -> None:
-        """Note devices that a hospital has implanted, by their commitments."""
+        """Record devices that a hospital has implanted, by their commitments."""
         rows = [(commitment, *given, hospital) for commitment, given in implants]
         self._write("INSERT OR IGNORE INTO implants VALUES (?, ?, ?, ?, ?, ?)", rows)
 
     def implanted_series(self, patient: bytes | None = None) -> list[bytes]:
-        """Return the series that have implants which this member follows: all of them, or those of one patient."""
+        """Return the series that have implants which this member tracks: all of them, or those of one patient."""
         query = "SELECT DISTINCT series FROM implants WHERE patient = ifnull(?, patient) ORDER BY series"
         return [row[0] for row in self._rows(query, patient)]
 
     def implants(self, series: bytes, patient: bytes | None = None) -> list[tuple[bytes, Recipient, str]]:
-        """Return the implants of a series that this member follows, each with its commitment and its hospital."""
+        """Return the implants of a series that this member tracks, each with its commitment and its hospital."""
         query = "SELECT * FROM implants WHERE series = ? AND patient = ifnull(?, patient) ORDER BY number"
         return [(row[0], Recipient(*row[1:5]), row[5]) for row in self._rows(query, series, patient)]
 
     def note_scanned(self, commitments: Iterable[bytes]) -> None:
-        """Note that the serial numbers of implants came from the devices themselves."""
+        """Record that the serial numbers of implants came from the devices themselves."""
         self._write("INSERT OR IGNORE INTO scanned VALUES (?)", [(each,) for each in commitments])
 
     def is_scanned(self, commitment: bytes) -> bool:
-        """Tell whether that is known of an implant."""
+        """Tell whether an implant's serial number was scanned from the device."""
         return bool(self._rows("SELECT 1 FROM scanned WHERE commitment = ?", commitment))
 
     def lot_implants(self, patient: bytes | None = None) -> list[LotImplant]:
@@ -479,7 +479,7 @@ class StockStore:
             self._file.executemany("INSERT OR IGNORE INTO lot_implants VALUES (?, ?, ?, ?, ?)", add)
 
     def product(self, gtin: str) -> Product | None:
-        """Return what this member calls a product; None if it has not named it."""
+        """Return this member's name for a product; None if it has not named it."""
         rows = self._rows("SELECT name, strength FROM products WHERE gtin = ?", gtin)
         return Product(gtin=gtin, name=rows[0][0], strength=rows[0][1]) if rows else None
 
@@ -497,11 +497,11 @@ class StockStore:
             )
 
     def note_task(self, task: bytes, pharmacist: bytes, time_s: int) -> None:
-        """Note who has done a task of a recall, and when. The first note stays."""
+        """Record who has done a task of a recall, and when. The first entry stays."""
         self._write("INSERT OR IGNORE INTO recall_tasks VALUES (?, ?, ?)", [(task, pharmacist, time_s)])
 
     def reopen_task(self, task: bytes) -> None:
-        """Note that a task of a recall is not done after all."""
+        """Record that a task of a recall is not done after all."""
         self._write("DELETE FROM recall_tasks WHERE task = ?", [(task,)])
 
     def task_done(self, task: bytes) -> tuple[bytes, int] | None:
@@ -519,7 +519,7 @@ class StockStore:
         return [row[0] for row in self._rows("SELECT DISTINCT series FROM endings")]
 
     def note_report(self, lot: bytes, member: str, report: bytes) -> None:
-        """Note how much of a recalled lot a member reports. The newest report counts."""
+        """Record how much of a recalled lot a member reports. The newest report counts."""
         self._write("INSERT OR REPLACE INTO reports VALUES (?, ?, ?)", [(lot, member, report)])
 
     def reports(self, lot: bytes) -> list[tuple[str, bytes]]:
@@ -527,7 +527,7 @@ class StockStore:
         return [(row[0], row[1]) for row in self._rows("SELECT member, report FROM reports WHERE lot = ?", lot)]
 
     def renew_report(self, lot: bytes, report: bytes, members: Iterable[str], service: str, not_after_s: int) -> None:
-        """Note how much of a recalled lot this member has, and store messages about it for other members."""
+        """Record how much of a recalled lot this member has, and store messages about it for other members."""
         rows = [(member, service, lot, report, not_after_s) for member in members]
         with self._lock, self._file:
             self._file.execute("INSERT OR REPLACE INTO own_reports VALUES (?, ?)", (lot, report))
@@ -544,12 +544,12 @@ class StockStore:
 
     @property
     def answered_ms(self) -> int | None:
-        """The block time up to which this member has answered all recalls, except in missed periods. None at first."""
+        """The block time up to which this member has handled all recalls, except in missed periods. None at first."""
         time_ms: int | None = self._rows("SELECT max(time_ms) FROM answered")[0][0]
         return time_ms
 
     def note_answered(self, time_ms: int) -> None:
-        """Note that this member has answered all recalls up to this block time. A later time stays."""
+        """Record that this member has handled all recalls up to this block time. A later time stays."""
         with self._lock, self._file:
             self._move_answered(time_ms)
 
@@ -568,7 +568,7 @@ class StockStore:
             return [MissedPeriod(*row) for row in self._file.execute("SELECT * FROM missed ORDER BY until_ms")]
 
     def replace_period(self, period: MissedPeriod, rest: MissedPeriod | None) -> None:
-        """Note that the recalls of a missed period are answered, except those of ``rest``."""
+        """Record that the recalls of a missed period are handled, except those of ``rest``."""
         with self._lock, self._file:
             self._file.execute("DELETE FROM missed WHERE (after_ms, until_ms, only_packs) = (?, ?, ?)", period)
             self._file.executemany("INSERT INTO missed VALUES (?, ?, ?)", [rest] if rest else [])
@@ -600,11 +600,11 @@ def _handover(row: tuple[Any, ...]) -> Handover:
 
 
 # --- The stock: packs and containers that this member holds -----------------------------------------------------------
-# The book says where to look, and the ledger says what is true.
+# The stock store says where to look, and the ledger says what is true.
 
 
 class TradeError(Exception):
-    """This act is not possible.
+    """A supply chain operation is not possible.
 
     Attributes:
         code: stable, one of ``caretrace.protocol.refusals``.
@@ -612,7 +612,7 @@ class TradeError(Exception):
     """
 
     def __init__(self, code: str, detail: str, field: str = "") -> None:
-        """Give the code, the reason in words, and the field."""
+        """Give the code, the message, and the field."""
         super().__init__(detail)
         self.code = code
         self.field = field
@@ -656,7 +656,7 @@ class Stock:
     """Finds what this member holds."""
 
     def __init__(self, ledger: Ledger, book: StockStore, serials: Serials) -> None:
-        """Look up holdings in the book, and check them on the ledger."""
+        """Look up holdings in the stock store, and check them on the ledger."""
         self._ledger = ledger
         self._book = book
         self._serials = serials
@@ -730,7 +730,7 @@ class Stock:
         for holding in reversed(self._book.holdings_with(unit.series)):
             entry = HOLDINGS.get(state, holding)
             if entry is None:
-                continue  # The call that creates it is still pending, or was refused.
+                continue  # The transaction that creates it is still pending, or was refused.
             runs = entry.runs_of(unit.series)
             if not runs:
                 self._book.forget_place(unit.series, holding)
@@ -826,10 +826,10 @@ class Stock:
         return transfer.receiver if arriving and self._book.is_own(transfer.receiver) else None
 
     def select(self, packs: Sequence[Pack], containers: Sequence[str]) -> Selection:
-        """Return packs and containers in the form that a call needs, with the keys that must sign it.
+        """Return packs and containers in the form that a transaction needs, with the keys that must sign it.
 
         Raises:
-            TradeError: this member does not hold some of them, or more keys hold them than may sign one call.
+            TradeError: this member does not hold some of them, or more keys hold them than may sign one transaction.
         """
         parts = self.parts(packs)
         boxes = [self.container(sscc) for sscc in dict.fromkeys(containers)]
@@ -863,7 +863,7 @@ class Stock:
                 waiting += entry.holdings
 
 
-# --- Goods in the form that calls need --------------------------------------------------------------------------------
+# --- Goods in the form that transactions need -------------------------------------------------------------------------
 
 
 def check_expiry(lot: LotEntry, expiry: str) -> None:
@@ -878,7 +878,7 @@ def check_expiry(lot: LotEntry, expiry: str) -> None:
 
 
 def check_keys(keys: Sequence[bytes]) -> None:
-    """Check that the keys of some goods may sign one call.
+    """Check that the keys of some goods may sign one transaction.
 
     Raises:
         TradeError: there are too many.
@@ -889,7 +889,7 @@ def check_keys(keys: Sequence[bytes]) -> None:
 
 
 def goods_of(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
-    """Return units of a holding, by series, and holdings in it, in the form that a call needs."""
+    """Return units of a holding, by series, and holdings in it, in the form that a transaction needs."""
     return Goods(tuple(Part(holding, series, each) for series, each in sorted(runs.items()) if each), holdings)
 
 
@@ -914,5 +914,5 @@ def runs_of(numbers: Iterable[int]) -> Runs:
 
 
 def in_calls(runs: Runs) -> Iterator[Runs]:
-    """Split runs into groups that fit into one call."""
+    """Split runs into groups that fit into one transaction."""
     return (runs[first : first + RUNS_MAX] for first in range(0, len(runs), RUNS_MAX))

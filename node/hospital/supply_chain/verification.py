@@ -1,7 +1,7 @@
-"""Tells whether a pack is genuine and may be given out, and where it came from.
+"""Tells whether a pack is genuine and may be dispensed, and where it came from.
 
-``Verification`` collects the ``Facts`` about a pack, and proves what the ledger says. ``answer_to`` turns these facts
-into a verdict. ``Trace`` follows a pack back to its maker.
+``PackVerifier`` collects the ``PackFacts`` about a pack, and proves what the ledger says. ``decide_verdict`` turns
+these facts into a verdict. ``PackTracer`` follows a pack back to its maker.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -51,7 +51,7 @@ from node.ledger.views.rendering import show_id, show_time_ms
 from storage.ledger import Ledger
 
 # --- From facts to a verdict ------------------------------------------------------------------------------------------
-# A pure function decides what to say about one pack, here and now: the first line of a table that fits the facts.
+# A pure function decides what to say about one pack, here and now: the first row of a table that fits the facts.
 #
 # Two rules keep the table short. Good news must be certain and fresh: a pack is green only with an exact reading, on a
 # node that follows the network, and if the pack is here. Bad news may be old or guessed: a recall never ends.
@@ -72,11 +72,11 @@ Place = Literal["here", "packed", "arriving", "sent", "elsewhere"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """Everything that the answer depends on. Without arguments, they describe a node that cannot say anything."""
+    """Everything that the verdict depends on. Without arguments, they describe a node that cannot say anything."""
 
     reading: Reading = "exact"
     in_hand: bool = True
-    """Whether somebody at this member has the pack in hand. Partners and patients only ask about a number."""
+    """Whether somebody at this member has the pack in hand. Partners and patients only ask about a serial number."""
     now_s: int = 0
     block_s: int = 0
     block_age_s_max: int = 0
@@ -114,7 +114,7 @@ class Facts:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One line of the table. ``failure`` and ``information`` are the words of GS1's verification messages."""
+    """The verdict on a scanned pack. ``failure`` and ``information`` are codes of GS1's verification messages."""
 
     code: str
     colour: Literal["green", "amber", "red"]
@@ -149,7 +149,7 @@ _TABLE: tuple[tuple[Callable[[Facts], bool], Answer], ...] = (
     (lambda f: f.is_partly_recalled, Answer("partly-recalled", "amber", _NO_REASON)),
     (lambda f: not f.is_fresh, _CANNOT_SAY),
     (lambda f: f.lacks_serial, Answer("serial-needed", "amber", _NO_REASON)),
-    # The number is genuine. Is this the pack that belongs to it?
+    # The serial number is genuine. Is this the pack that belongs to it?
     (lambda f: f.in_hand and f.place == "sent", Answer("sent", "red", _NO_SALE)),
     (lambda f: f.in_hand and f.place == "elsewhere", Answer("not-here", "red", _NO_SALE, "Suspect")),
     (lambda f: f.reading == "guessed", _SCAN_AGAIN),
@@ -161,12 +161,12 @@ _TABLE: tuple[tuple[Callable[[Facts], bool], Answer], ...] = (
 
 
 def answer_to(facts: Facts) -> Answer:
-    """Return the first line of the table that fits."""
+    """Return the verdict of the first row that matches the facts."""
     return next(answer for fits, answer in _TABLE if fits(facts))
 
 
 def may_give_unchecked(facts: Facts) -> bool:
-    """Tell whether a pack would be genuine and here if this node were not cut off."""
+    """Tell whether a pack would be genuine and here if this node were not offline."""
     fresh = replace(facts, is_connected=True, now_s=facts.latest_s, block_s=facts.latest_s)
     return not facts.is_fresh and answer_to(fresh).code == "genuine"
 
@@ -175,7 +175,7 @@ def may_give_unchecked(facts: Facts) -> bool:
 
 
 LEARN_TIMEOUT_S = 5.0
-_LISTS_MISSING = "the lists of this product's serial numbers are not all here yet"
+_LISTS_MISSING = "this node has not fetched all serial number lists of this product yet"
 _STANDINGS: dict[str, Standing] = {
     "genuine": "in-use",
     "duplicate-scan": "copied",
@@ -213,7 +213,7 @@ class Verification:
         self._cases = cases
 
     async def facts(self, pack: Pack, asked: Facts) -> Facts:
-        """Add what the ledger and the book know of a pack to the facts about the question and this node.
+        """Add what the ledger and the stock store know of a pack to the facts about the request and this node.
 
         Raises:
             TradeError: some lists of this product's serial numbers are missing here, so the answer is not known.
@@ -284,7 +284,7 @@ class Verification:
         return next((each for each in verdicts if pack.lot in (None, each[1].lot)), verdicts[0])
 
     async def judge(self, pack: Pack, *, with_proof: bool = True) -> PackVerdict:
-        """Return what the ledger says of a pack's number, wherever the pack is, and the proof.
+        """Return what the ledger says of a pack's serial number, wherever the pack is, and the proof.
 
         Raises:
             TradeError: some lists of this product's serial numbers are missing here, so the answer is not known.
@@ -398,14 +398,15 @@ def custody_of(history: Iterable[PackStep]) -> list[CustodyStep]:
 
 
 class Trace:
-    """Follows one pack back to its maker, using the ledger's trails and the names in this member's book.
+    """Follows one pack back to its maker, using the ledger's trails and the names in this member's stock store.
 
-    A holding never gains goods after it was created. So the call that created it also put the pack into it, and names
-    the holding where the pack was before. Only closed containers and unanswered shipments move from place to place.
+    A holding never gains goods after it was created. So the transaction that created it also put the pack into it, and
+    names the holding where the pack was before. Only closed containers and unanswered shipments move from place to
+    place.
     """
 
     def __init__(self, ledger: Ledger, book: StockStore, stock: Stock) -> None:
-        """Read events from the ledger, and names from the book."""
+        """Read events from the ledger, and names from the stock store."""
         self._ledger = ledger
         self._book = book
         self._stock = stock

@@ -1,4 +1,4 @@
-"""Creates and connects the parts of the supply chain."""
+"""Creates and connects the components of the supply chain."""
 
 from pathlib import Path
 
@@ -22,10 +22,10 @@ from node.hospital.supply_chain.verification import Trace, Verification
 
 
 class SupplyChain:
-    """All parts of a member's trade. HTTP routes and EPCIS use them through this class."""
+    """All supply chain components of a member. HTTP routes and EPCIS use them through this class."""
 
     def __init__(self, context: MemberContext, folder: Path) -> None:
-        """Open the book and the lists of serial numbers in ``folder``."""
+        """Open the stock store and the lists of serial numbers in ``folder``."""
         custodian, ledger = context.custodian, context.ledger
         self.member = context.member
         self.serials = Serials(folder / "serials.db")

@@ -1,4 +1,4 @@
-"""Captures EPCIS documents one after the other: submits the calls for each event if possible, and stores the event.
+"""Captures EPCIS documents in order: submits each event's transactions if possible, and stores the event.
 
 The ledger cannot undo anything, so a document is never rolled back. Capturing an event twice changes nothing.
 """
@@ -65,7 +65,7 @@ log = logging.getLogger("caretrace.epcis")
 
 JOBS_WAITING_MAX = 16
 _BUGS = (ArithmeticError, AssertionError, AttributeError, HistoryError, LookupError, TypeError, ValueError)
-"""What an event may raise that nobody has thought of. Errors of the disk are different: they end the node."""
+"""Exceptions that indicate a bug, and fail only their job. Disk errors stop the node instead."""
 
 
 class Capture:
@@ -103,7 +103,9 @@ class Capture:
             try:
                 await trio.to_thread.run_sync(self.store.save_job, job_id, job)
             except StoreFullError as error:
-                log.error("what came of capture %s is known only until the node ends: %s", job_id, error)
+                log.error(
+                    "cannot store the result of capture job %s; it is lost when the node stops: %s", job_id, error
+                )
                 finished = [name for name, each in self._jobs.items() if not each["running"]]
                 for name in finished[:-JOBS_WAITING_MAX]:
                     del self._jobs[name]
@@ -111,7 +113,7 @@ class Capture:
                 del self._jobs[job_id]
 
     async def _run_job(self, document: Document, job: Json) -> list[Json]:
-        """Capture a document. If this program has a fault that the document uncovers, the node still works."""
+        """Capture a document. A bug that the document triggers fails the job, but not the node."""
         try:
             return await self.take(document, job, stops=job["behaviour"] == "rollback")
         except* _BUGS as errors:
@@ -146,14 +148,14 @@ class Capture:
         return self._jobs.get(job_id) or self.store.job(job_id)
 
     async def take(self, document: Document, job: Json, *, stops: bool = False) -> list[Json]:
-        """Capture a document's events now, and return the result of each; see ``DocumentRun``."""
+        """Capture a document's events now, and return the result of each; see ``DocumentCapture``."""
         run = DocumentRun(document, self._tools, job)
         self._recalls_during[run] = recalls = list[LotRecalled]()
         try:
             results = await run.run(stops=stops)
         finally:
             del self._recalls_during[run]
-        # The first answer to these recalls could not see the events that were not stored yet.
+        # The first handling of these recalls could not see the events that were not stored yet.
         for event in recalls:
             await self._tools.remade.on_recall(event)
         return results
@@ -175,7 +177,7 @@ _MAY_COME_TRUE = frozenset(("product.no_series", "product.not_holder", "product.
 
 
 class Tools(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts that a run uses."""
+    """The components that a ``DocumentCapture`` uses."""
 
     acts: Acts
     parts: LedgerParts
@@ -313,7 +315,7 @@ class DocumentRun:
             await self._write()  # After a crash, only the stored event keeps a quantity from counting twice.
 
     async def _stop_remade(self, each: ValidEvent) -> None:
-        """If an event shows that packs were made from unusable ones, put the packs made by earlier documents aside."""
+        """If an event's inputs are unusable, quarantine the outputs that earlier documents have commissioned."""
         result = self._results[each.place]
         if made := self._transformations.made_from_unusable(each.content, result):
             try:
@@ -330,7 +332,7 @@ class DocumentRun:
         try:
             await trio.to_thread.run_sync(self._tools.store.add, told, self._tools.wall_ms())
         except StoreFullError as error:
-            log.error("events cannot be kept: %s", error)
+            log.error("cannot store EPCIS events: %s", error)
             for place, _ in self._unwritten:
                 self._results[place] |= {"status": "refused", "code": "epcis.full", "detail": str(error)}
         self._unwritten.clear()
@@ -372,7 +374,7 @@ class DocumentRun:
             self._results[each.place] |= {"observed": list(observed), "detail": detail}
 
     async def _act(self, each: ValidEvent, sent: list[str]) -> tuple[str, tuple[Observed, ...], tuple[str, ...]]:
-        """Submit the calls for the part of an event that the ledger follows. Add their ids to ``sent``.
+        """Submit the transactions for the part of an event that the ledger tracks. Add their ids to ``sent``.
 
         Returns the status, what the ledger does not prove, and the serial numbers and lots that nobody commissioned.
         """

@@ -1,15 +1,11 @@
-"""Reads what an event says about goods, and compares that with the ledger.
+"""Compares an EPCIS event with the ledger.
 
-The sections on reading use only the event. Those on comparing tell which part of it the ledger can prove, whose act it
-is, and whether it is there already. ``acts`` submits the calls for what is still missing.
+The classes here tell which of its goods the ledger tracks, which member performed it, and whether it is on the ledger
+already. ``operations`` submits the transactions that are still missing.
 """
 
-import re
-from calendar import monthrange
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -17,7 +13,7 @@ import trio
 
 from caretrace.protocol import gs1
 from caretrace.protocol.gs1 import Gs1Error
-from caretrace.protocol.product import Level, Reason, Run, lot_id, product_id, unit_id
+from caretrace.protocol.product import Level, Run, lot_id, product_id, unit_id
 from caretrace.protocol.product_state import (
     COMPANY_PREFIXES,
     HOLDINGS,
@@ -32,23 +28,38 @@ from caretrace.protocol.product_state import (
     joined,
     meet,
 )
-from node.hospital.supply_chain.epcis.document import NO_NAMESPACE
 from node.hospital.supply_chain.epcis.model import (
     BUSINESS_STEP,
-    DISPOSITION,
     AggregationEvent,
     AnyEvent,
-    Json,
     ObjectEvent,
     Quantity,
     TransformationEvent,
-    Vocabulary,
-    address_of,
     canonical_uri,
-    expanded,
     identifiers,
     milliseconds,
     things_of,
+)
+from node.hospital.supply_chain.epcis.parsing import (
+    ENDED_WORDS,
+    ENDING,
+    GIVEN_WORDS,
+    GIVING,
+    QUANTITY_FIELDS,
+    QUARANTINE_REASONS,
+    RECEIVING,
+    SHIPPING,
+    Condition,
+    NamedGoods,
+    Shipment,
+    condition_of,
+    count_of,
+    goods_of,
+    is_ending,
+    lots_in,
+    named,
+    quantities_of,
+    step_of,
 )
 from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.supply_chain.stock import Pack, Terms, TradeError, runs_by_series
@@ -58,271 +69,7 @@ from node.ledger.contracts.entries import acts_for, present_name
 from node.ledger.views.rendering import show_time_s
 from storage.ledger import Ledger
 
-# --- Reading: the condition of goods ----------------------------------------------------------------------------------
-# An event's ``disposition`` describes the goods at the time of the event. A ``persistentDisposition`` stays true until
-# another event unsets it.
-
-
-QUARANTINE_REASONS: dict[str, Reason] = {
-    "stolen": "missing",
-    "damaged": "damaged",
-    "needs_replacement": "damaged",
-    "no_pedigree_match": "suspect",
-    "non_conformant": "suspect",
-    "non_sellable_other": "suspect",
-    "unavailable": "suspect",
-    "unknown": "suspect",
-}
-"""Dispositions that put packs into quarantine, with the reason: the goods must not be used, or nobody knows."""
-_LINE_STEPS = frozenset(("commissioning", "packing", "unpacking"))
-"""Packaging lines such as Optel's write the disposition ``unknown`` in these steps when they have nothing to report."""
-_SOUND_WORDS = frozenset(("available", "conformant", "sellable_accessible", "sellable_not_accessible"))
-GIVEN_WORDS = frozenset(("dispensed", "retail_sold"))
-ENDED_WORDS = frozenset(("inactive", "disposed"))
-
-
-class Condition(NamedTuple):
-    """The dispositions that hold after an event, and those that it ends."""
-
-    words: frozenset[str]
-    ended: frozenset[str]
-
-    @property
-    def is_recalled(self) -> bool:
-        """Whether the event says that the goods are recalled."""
-        return "recalled" in self.words
-
-    @property
-    def is_destroyed(self) -> bool:
-        """Whether the event says that the goods are destroyed."""
-        return "destroyed" in self.words
-
-    @property
-    def is_given(self) -> bool:
-        """Whether the event says that a patient has the whole pack."""
-        return bool(self.words & GIVEN_WORDS)
-
-    @property
-    def is_sound(self) -> bool:
-        """Whether the event says that the goods may be used."""
-        return bool(self.words & _SOUND_WORDS)
-
-    @property
-    def reason(self) -> Reason | None:
-        """Why the goods must go into quarantine; None if they need not."""
-        return next((reason for word, reason in QUARANTINE_REASONS.items() if word in self.words), None)
-
-
-def condition_of(event: AnyEvent) -> Condition:
-    """Return what an event says about the condition of its goods."""
-    lasting = event.persistent_disposition
-    words = _bare(filter(None, [event.disposition]))
-    if "unknown" in words and event.biz_step and _short_word(event.biz_step, BUSINESS_STEP) in _LINE_STEPS:
-        words = frozenset()
-    return Condition(words | _bare((lasting and lasting.set) or ()), _bare((lasting and lasting.unset) or ()))
-
-
-def _bare(words: Iterable[str]) -> frozenset[str]:
-    return frozenset(_short_word(word, DISPOSITION) for word in words)
-
-
-def _short_word(word: str, vocabulary: Vocabulary) -> str:
-    """Return a GS1 word without its address. Other words keep their address."""
-    return address_of(word, vocabulary).removeprefix(vocabulary.address)
-
-
-# --- Reading: business steps ------------------------------------------------------------------------------------------
-# Goods leave their sender with ``departing``, and change hands with ``accepting``. Systems that do not report these
-# moments separately use ``shipping`` or ``consigning``, and ``receiving``.
-
-
-SHIPPING = frozenset(("shipping", "consigning", "departing"))
-RECEIVING = frozenset(("receiving", "accepting"))
-GIVING = frozenset(("dispensing", "retail_selling"))
-"""A patient or a ward gets the goods."""
-ENDING = frozenset(("decommissioning", "destroying", "sampling"))
-"""The goods cannot be used afterwards. By GS1's definition, ``sampling`` destroys them."""
-
-
-def is_ending(event: AnyEvent, said: Condition) -> bool:
-    """Tell whether goods cannot be used any more after an event. ``said`` is the condition that it reports."""
-    return getattr(event, "action", None) == "DELETE" or step_of(event) in ENDING or said.is_destroyed
-
-
-def step_of(event: AnyEvent) -> str | None:
-    """Return the business step of an event: a GS1 word, or the full address of any other step."""
-    return _short_word(event.biz_step, BUSINESS_STEP) if event.biz_step else None
-
-
-# --- Reading: packs, containers and lots ------------------------------------------------------------------------------
-
-
-class NamedGoods(NamedTuple):
-    """The packs and containers that an event names. The ledger follows nothing else."""
-
-    packs: list[Pack]
-    containers: list[str]
-
-
-def named(uris: Iterable[str]) -> NamedGoods:
-    """Find packs and containers in a list of URIs."""
-    found = NamedGoods([], [])
-    for elements in filter(None, map(identifiers, uris)):
-        if "01" in elements and "21" in elements:
-            found.packs.append(Pack(elements["01"], elements["21"], elements.get("10"), elements.get("17")))
-        elif "00" in elements:
-            found.containers.append(elements["00"])
-    return found
-
-
-def goods_of(event: AnyEvent) -> NamedGoods:
-    """Return the packs and containers that an event names. For a transformation, return only those that were used."""
-    return named(uri for role, uri in things_of(event) if role in ("epc", "parent", "input"))
-
-
-def lots_in(quantities: Iterable[Quantity]) -> list[Mapping[str, str]]:
-    """Return the lots in a list of quantities."""
-    classes = (identifiers(each.epc_class) or {} for each in quantities)
-    return [elements for elements in classes if "01" in elements and "10" in elements]
-
-
-def count_of(quantity: Quantity) -> int | None:
-    """Return a quantity as a number of packs; None if it is missing, or a measure such as a weight."""
-    is_counted, number = quantity.uom in (None, "C62", "EA", "H87"), quantity.quantity  # One, each, and piece.
-    return int(min(number, 1 << 40)) if is_counted and number and number % 1 == 0 else None
-
-
-def quantities_of(event: AnyEvent) -> list[Quantity]:
-    """Return the quantities in all lists of an event."""
-    return [each for field in _QUANTITIES for each in getattr(event, field, ())]
-
-
-# --- Reading: the lot and the expiry of new packs ---------------------------------------------------------------------
-# They are in GS1's current fields, or where older systems write them.
-
-
-_GS1_FIELDS = (
-    ("urn:epcglobal:cbv:mda:", "lotNumber", "itemExpirationDate"),
-    ("https://gs1.org/voc/", "hasBatchLotNumber", "expirationDate"),
-    ("https://ref.gs1.org/voc/", "hasBatchLotNumber", "expirationDate"),
-)
-"""Each namespace with its fields for the lot and the expiry."""
-_US_HEALTHCARE_FIELDS = (
-    ("http://epcis.gs1us.org/hc/ns", "lotNumber", "itemExpirationDate"),
-    ("http://epcis.gs1us.org/hc/ns/", "lotNumber", "itemExpirationDate"),
-)
-_SAP = NO_NAMESPACE + "SAPExtension"
-_OPTEL = "optelvision.extension.epcis" + "extension"
-_MONTH = re.compile(r"(\d{4}-\d{2})(?:-00)?", re.ASCII)
-_ZONED_DAY = re.compile(r"(\d{4}-\d{2}-\d{2})(?:Z|[+\-]\d{2}:\d{2})", re.ASCII)
-
-
-class LotFields(NamedTuple):
-    """The lot and the expiry as an event has them, not checked yet. A missing value is None."""
-
-    lot: object
-    expiry: object
-
-
-def lot_fields(fields: Json, prefixes: Mapping[str, str]) -> LotFields:
-    """Return the lot and the expiry among an event's fields, whose names are expanded. The ``ilmd`` takes priority."""
-    ilmd = {expanded(name, prefixes): value for name, value in fields.get("ilmd", {}).items()}
-    lots, expiries = zip(*_candidates(ilmd), *_candidates(fields), strict=True)
-    return LotFields(*(next((each for each in found if each not in (None, "")), None) for found in (lots, expiries)))
-
-
-def _candidates(fields: Json) -> Iterator[LotFields]:
-    for namespace, lot, expiry in (*_GS1_FIELDS, *_US_HEALTHCARE_FIELDS):
-        yield LotFields(fields.get(namespace + lot), fields.get(namespace + expiry))
-    for extension in _objects(fields.get(_SAP)):
-        for attributes in _objects(extension.get("ObjAttributes") or extension.get("objAttributes")):
-            yield LotFields(attributes.get("LOTNO"), attributes.get("DATEX"))
-    optel = {str(each.get("name")).upper(): each.get("rdf:value") for each in _objects(fields.get(_OPTEL))}
-    yield LotFields(optel.get("BATCH"), optel.get("EXPIRY"))
-
-
-def _objects(value: object) -> list[Json]:
-    """Return the objects in a field that may be missing or repeated."""
-    return [each for each in (value if isinstance(value, list) else [value]) if isinstance(each, dict)]
-
-
-def last_second(expiry: str) -> int:
-    """Return the last second of an expiry date: a day such as ``2029-06-30``, perhaps with a time or zone, or a month.
-
-    Raises:
-        TradeError: it is neither.
-    """
-    zoned = _ZONED_DAY.fullmatch(expiry)
-    day = zoned[1] if zoned else expiry.partition("T")[0]
-    try:
-        if month := _MONTH.fullmatch(day):
-            day = f"{month[1]}-{monthrange(int(month[1][:4]), int(month[1][5:]))[1]}"
-        return int(datetime.fromisoformat(f"{day}T23:59:59+00:00").timestamp())
-    except (ValueError, IndexError):
-        raise TradeError("epcis.incomplete", "an expiry is a day, YYYY-MM-DD, or a month, YYYY-MM", "ilmd") from None
-
-
-# --- Reading: later shipments of the same goods -----------------------------------------------------------------------
-
-
-class Shipment(NamedTuple):
-    """A shipping event with its goods. They are read once, because thousands of events may come before it."""
-
-    event: AnyEvent
-    goods: NamedGoods
-
-
-class LaterShipments:
-    """Indexes the shipping events of one document by the goods that they name.
-
-    If a partner shipped goods to this member, then all earlier events about these goods are partners' acts too.
-    """
-
-    def __init__(self, events: Mapping[int, AnyEvent]) -> None:
-        """Index these events, given by their places in the document."""
-        self._events = events
-        self._shipped: dict[int, Shipment] = {}
-        for place, event in events.items():
-            if step_of(event) in SHIPPING:
-                with suppress(Gs1Error):  # A malformed shipment is refused by itself.
-                    self._shipped[place] = Shipment(event, goods_of(event))
-        self._moments: dict[int, tuple[int, int]] = {}
-        self._naming: dict[str, list[int]] = defaultdict(list)
-        self._around: dict[str, set[str]] = defaultdict(set)
-        if not self._shipped:
-            return
-        times = {place: milliseconds(event.event_time) for place, event in events.items()}
-        # Events with the same time are ordered as in the document, which may list the newest first.
-        direction = -1 if times[min(times)] > times[max(times)] else 1
-        self._moments = {place: (time_ms, direction * place) for place, time_ms in times.items()}
-        for place, shipment in self._shipped.items():
-            for name in _names(shipment.event):
-                self._naming[name].append(place)
-        for event in events.values():
-            if isinstance(event, AggregationEvent) and event.parent_id and event.action != "DELETE":
-                for child in event.child_epcs:
-                    self._around[canonical_uri(child)].add(canonical_uri(event.parent_id))
-
-    def after(self, place: int) -> list[Shipment]:
-        """Return the later shipping events of an event's goods, or of containers around them."""
-        if not self._shipped:
-            return []
-        found, waiting = set[int](), _names(self._events[place])
-        seen = set(waiting)
-        while waiting:
-            name = waiting.pop()
-            found.update(other for other in self._naming.get(name, ()) if self._moments[other] > self._moments[place])
-            outer = self._around.get(name, set()) - seen
-            seen |= outer
-            waiting |= outer
-        return [self._shipped[other] for other in sorted(found)]
-
-
-def _names(event: AnyEvent) -> set[str]:
-    return {canonical_uri(uri) for role, uri in things_of(event) if role in ("epc", "parent", "input")}
-
-
-# --- Comparing: what the ledger does not prove ------------------------------------------------------------------------
+# --- What the ledger does not prove -----------------------------------------------------------------------------------
 # What the ledger does not prove is stored as an observation of the event's sender, in the field ``observed``.
 
 
@@ -342,7 +89,7 @@ OBSERVED_WORDS: Mapping[Observed, str] = {
 class UnprovenError(Exception):
     """The ledger does not confirm an event, and this member cannot change that. The event is stored as an observation.
 
-    ``transactions`` are the calls that carried out the rest of the event.
+    ``transactions`` have executed the rest of the event.
     """
 
     def __init__(self, observed: Observed, transactions: Sequence[bytes] = ()) -> None:
@@ -352,20 +99,19 @@ class UnprovenError(Exception):
         self.transactions = transactions
 
 
-# --- Comparing: the part that the ledger can prove --------------------------------------------------------------------
+# --- The part that the ledger can prove -------------------------------------------------------------------------------
 
 
 Contents = Mapping[str, tuple[str, ...]]
 """The contents of containers according to earlier events, as canonical URIs."""
 CONTAINER_DEPTH_MAX = 8
 _THINGS = ("epc_list", "child_epcs", "input_epc_list", "output_epc_list")
-_QUANTITIES = ("quantity_list", "child_quantity_list", "input_quantity_list", "output_quantity_list")
 _OTHER_STEP = BUSINESS_STEP.address + "other"
 """Replaces the step of a shipment that is not on the ledger. An event without any step could start a recall."""
 
 
 class LedgerPart(NamedTuple):
-    """An event with only those goods that the ledger follows; None if it follows none of them.
+    """An event with only those goods that the ledger tracks; None if it tracks none of them.
 
     ``observed`` says what the ledger does not prove. ``missing`` are serial numbers and lots that nobody commissioned.
     """
@@ -376,9 +122,9 @@ class LedgerPart(NamedTuple):
 
 
 class LedgerParts:
-    """Tells which goods of an event the ledger follows.
+    """Tells which goods of an event the ledger tracks.
 
-    The ledger follows packs of products that a member makes, and containers with an SSCC. A case with an SGTIN is
+    The ledger tracks packs of products that a member makes, and containers with an SSCC. A case with an SGTIN is
     replaced by the packs in it, which are known from earlier events.
     """
 
@@ -406,7 +152,7 @@ class LedgerParts:
             return LedgerPart(event)  # The members have not registered any company prefix yet, so accept all products.
         changes: dict[str, tuple[Any, ...]] = {}
         named_count = missing_count = 0
-        for field in (*_THINGS, *_QUANTITIES):
+        for field in (*_THINGS, *QUANTITY_FIELDS):
             things = getattr(event, field, None) or ()
             found = self._followed_in(event, field, things, contents)
             if things and (contents or [] in found):
@@ -481,8 +227,8 @@ class LedgerParts:
     def _followed_in(
         self, event: AnyEvent, field: str, things: Sequence[Any], contents: Contents
     ) -> list[list[str]] | list[list[Quantity]]:
-        """Return, for each thing in a field of an event, the goods that the ledger follows."""
-        if field in _QUANTITIES:
+        """Return, for each thing in a field of an event, the goods that the ledger tracks."""
+        if field in QUANTITY_FIELDS:
             is_new = field == "output_quantity_list" or makes_packs(event)
             return [[each] if self._is_followed_kind(each, is_new=is_new) else [] for each in things]
         if field == "output_epc_list" or (field == "epc_list" and makes_packs(event)):
@@ -492,7 +238,7 @@ class LedgerParts:
         return [self._followed(uri, contents, set()) for uri in things]
 
     def _followed(self, uri: str, contents: Contents, seen: set[str]) -> list[str]:
-        """Return a pack or container if the ledger follows it. For a case with an SGTIN, return its contents."""
+        """Return a pack or container if the ledger tracks it. For a case with an SGTIN, return its contents."""
         elements, inside = identifiers(uri) or {}, list[str]()
         name = canonical_uri(uri) if contents else ""
         if name in contents and name not in seen:
@@ -552,7 +298,7 @@ def _is_sscc(uri: str | None) -> bool:
     return uri is not None and "00" in (identifiers(uri) or {})
 
 
-# --- Comparing: whose act an event is ---------------------------------------------------------------------------------
+# --- Which member performed an event ----------------------------------------------------------------------------------
 
 
 TOLD_TRIES = 50
@@ -562,7 +308,7 @@ TOLD_PAUSE_S = 0.1
 class Origin:
     """Finds out which member did what an event reports, and whether it is already on the ledger.
 
-    A file may contain the whole history of goods. The node only puts this member's own acts on the ledger.
+    A file may contain the whole history of goods. The node only puts this member's own operations on the ledger.
     """
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
@@ -811,7 +557,7 @@ class Origin:
             return False
 
 
-# --- Comparing: the condition of goods --------------------------------------------------------------------------------
+# --- The condition of goods -------------------------------------------------------------------------------------------
 
 
 class Conditions:
@@ -877,7 +623,7 @@ class Conditions:
         return [pack for pack, unit in units if not meet(self._quarantined(unit.series), (Run(unit.number, 1),))]
 
     def is_ended(self, pack: Pack) -> bool:
-        """Tell whether a pack was taken out of use for good."""
+        """Tell whether a pack was decommissioned."""
         unit = self._trade.stock.unit(pack)
         return holds(self._ended(unit.series), unit.number)
 
@@ -907,7 +653,7 @@ class Conditions:
             if self.is_dispensed(pack) or self.is_ended(pack):
                 continue
             if said.words & ENDED_WORDS:
-                detail = "a pack is taken out of use by an event with the action DELETE or the step destroying"
+                detail = "to decommission a pack, send an event with the action DELETE or the step destroying"
                 raise TradeError("epcis.incomplete", detail, "disposition")
             if ends_s >= self._ledger.head.header.time_ms // 1000:
                 detail = f"pack {pack.serial} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
@@ -922,22 +668,24 @@ class Conditions:
         """
         units = self._units(packs, containers) if said.ended else {}
         if "recalled" in said.ended and any(meet(self._recalled(series), runs) for series, runs in units.items()):
-            raise TradeError("product.recalled", "a recall does not end", "persistentDisposition")
+            raise TradeError("product.recalled", "a recall cannot be lifted", "persistentDisposition")
         if said.ended & QUARANTINE_REASONS.keys() and any(
             meet(self._quarantined(series), runs) for series, runs in units.items()
         ):
             detail = "only their maker or a regulator ends a quarantine: caretrace product resolve"
             raise TradeError("product.quarantined", detail, "persistentDisposition")
         if said.ended & GIVEN_WORDS and any(map(self.is_dispensed, packs)):
-            detail = "a pack comes back from a patient by an event with the step receiving and the disposition returned"
+            detail = (
+                "to return a pack from a patient, send an event with the step receiving and the disposition returned"
+            )
             raise TradeError("product.already_dispensed", detail, "persistentDisposition")
 
 
-# --- Comparing: partners' acts ----------------------------------------------------------------------------------------
+# --- Partners' operations ---------------------------------------------------------------------------------------------
 
 
 class PartnersActs:
-    """Recognises partners' acts, and checks whether they are on the ledger. It never submits calls for them."""
+    """Recognises partners' operations, and checks whether they are on the ledger. It submits nothing."""
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
         """Read only."""
@@ -946,7 +694,7 @@ class PartnersActs:
         self._conditions = Conditions(trade, ledger)
 
     def is_earlier(self, event: AnyEvent, later_shipments: Sequence[Shipment]) -> bool:
-        """Tell whether an event happened before its goods came here, so that it is a partner's act.
+        """Tell whether an event happened before its goods came here, so that it is a partner's operation.
 
         ``later_shipments`` are the later shipping events of the same goods in its document.
         """
@@ -978,7 +726,7 @@ class PartnersActs:
 
         Raises:
             TradeError: the event names packs that nobody has commissioned.
-            UnprovenError: the ledger does not confirm the event.
+            UnconfirmedEventError: the ledger does not confirm the event.
         """
         found, said, step = goods_of(event), condition_of(event), step_of(event)
         await self.observe(found)
@@ -1014,7 +762,7 @@ class PartnersActs:
         """Tell whether the ledger confirms what happened to goods at another member's place.
 
         Raises:
-            UnprovenError: it does not, and the other member has to report it.
+            UnconfirmedEventError: it does not, and the other member has to report it.
         """
         if step not in GIVING and not is_ended and said.reason is None:
             return False

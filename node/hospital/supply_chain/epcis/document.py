@@ -112,7 +112,7 @@ def read_document(data: bytes) -> Document:
     except (ValueError, RecursionError) as error:
         raise EpcisError(_reason(error)) from None
     if document.schema_version != SCHEMA_VERSION and not document.schema_version.startswith(SCHEMA_VERSION + "."):
-        raise EpcisError(f"schemaVersion: takes {SCHEMA_VERSION}, and in XML 1.0 to 1.2")
+        raise EpcisError(f"schemaVersion: must be {SCHEMA_VERSION}; XML may also have 1.0 to 1.2")
     body = document.epcis_body
     events = (body if isinstance(body, _Events) else body.query_results.results_body).event_list
     return Document(tuple(map(renewed, events)), _standard_prefixes(document.context), document.context)
@@ -192,7 +192,7 @@ def _without_extensions(value: Any) -> Any:
         if ":" not in key
     }
     if None in fields.values():
-        raise ValueError("null stands where a field would be left out")
+        raise ValueError("null is not allowed; omit the field")
     if isinstance(fields.get("certificationInfo"), str):
         fields["certificationInfo"] = [fields["certificationInfo"]]
     return fields
@@ -201,16 +201,16 @@ def _without_extensions(value: Any) -> Any:
 def _standard_prefixes(context: Any) -> Mapping[str, str]:
     parts = _context_parts(context)
     if not any(isinstance(part, str) and part.endswith(CONTEXT_NAME) for part in parts):
-        raise EpcisError(f"@context: takes GS1's, {CONTEXT}")
+        raise EpcisError(f"@context: must include {CONTEXT}")
     return _declared(parts)
 
 
 def _context_parts(context: Any) -> list[Any]:
     parts = context if isinstance(context, list) else [context]
     if not all(isinstance(part, dict) or (isinstance(part, str) and Uri.form.fullmatch(part)) for part in parts):
-        raise EpcisError("@context: takes addresses and definitions")
+        raise EpcisError("@context: must contain only URIs and term definitions")
     if any(part in parts[:place] for place, part in enumerate(parts)):
-        raise EpcisError("@context: names something twice")
+        raise EpcisError("@context: has a duplicate value")
     return parts
 
 
@@ -244,9 +244,9 @@ def _check_namespaces(value: Any, prefixes: Mapping[str, str]) -> None:
         for key, item in value.items():
             prefix, colon, _ = key.partition(":")
             if colon and prefix not in prefixes and prefix not in _SCHEMES:
-                raise ValueError(f"{key[:64]}: @context does not say what its prefix stands for")
+                raise ValueError(f"{key[:64]}: @context does not define its prefix")
             if item is None and not colon:
-                raise ValueError(f"{key[:64]}: null stands where a field would be left out")
+                raise ValueError(f"{key[:64]}: null is not allowed; omit the field")
             if key != "@context" and isinstance(item, dict | list):
                 _check_namespaces(item, prefixes)
 
@@ -415,7 +415,7 @@ def _read_xml(text: str) -> Json:
         body = _only(body if body is root else _only(body, "QueryResults"), "resultsBody")
     is_master_data = root.name == "EPCISMasterDataDocument"
     if is_master_data and any(child.name == "EventList" for child in body.children):
-        raise XmlError(f"{root.name}: takes no events; send them in an EPCISDocument")
+        raise XmlError(f"{root.name}: must not contain events; send them in an EPCISDocument")
     listed = _only(body, "EventList").children if body.children and not is_master_data else []
     events = {"eventList": [_event_in(each) for each in listed]}
     version = root.attributes.get("schemaVersion", "1" if root.name == "QueryResults" else "")
@@ -466,7 +466,7 @@ class _XmlReader:
     def _begin(self, name: str, attributes: dict[str, str]) -> None:
         self._count += 1
         if self._count > ELEMENTS_MAX or len(self._open) > XML_DEPTH_MAX:
-            raise XmlError(f"takes at most {ELEMENTS_MAX:,} elements, {XML_DEPTH_MAX} inside each other")
+            raise XmlError(f"the XML may have at most {ELEMENTS_MAX:,} elements, nested {XML_DEPTH_MAX} deep")
         kept = {self._named(key): value for key, value in attributes.items() if not key.startswith(_INSTANCE)}
         self._open.append(_Element(self._named(name), kept))
         self._texts.clear()
@@ -504,7 +504,7 @@ class _XmlReader:
 
 
 def _refuse_entity(*_declared: object) -> NoReturn:
-    raise XmlError("it declares entities, which are not read: write out what they stand for")
+    raise XmlError("it declares entities, which are not supported: replace them with their values")
 
 
 def _check_doctype(_name: str, system_id: str | None, public_id: str | None, _has_more: int) -> None:
@@ -515,7 +515,7 @@ def _check_doctype(_name: str, system_id: str | None, public_id: str | None, _ha
 def _only(parent: _Element, name: str) -> _Element:
     found = [child for child in parent.children if child.name == name]
     if len(found) != 1:
-        raise XmlError(f"{parent.name[:64]}: takes one {name}")
+        raise XmlError(f"{parent.name[:64]}: must contain exactly one {name}")
     return found[0]
 
 
@@ -549,7 +549,7 @@ def _value_in(element: _Element) -> Any:
     name = element.name
     if item := _LISTS.get(name):
         if other := next((child.name for child in element.children if child.name != item), None):
-            raise XmlError(f"{name}: takes {item}, not {other[:64]}")
+            raise XmlError(f"{name}: must contain {item}, not {other[:64]}")
         return [_value_in(child) for child in element.children]
     fields = _fields_in(element)
     if name in _PAIRS.values():

@@ -1,4 +1,4 @@
-"""EPCIS 2.0 events as GS1's standards define them: their structure, their words, the rules for both, and their hash."""
+"""EPCIS 2.0 events as GS1 defines them: structure, vocabulary, validation rules and event hash."""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -35,27 +35,27 @@ class Text(str):
 
     __slots__ = ()
     form: ClassVar[re.Pattern[str]]
-    takes: ClassVar[str] = "has another form"
+    takes: ClassVar[str] = "has an invalid format"
 
 
 class Uri(Text):
-    """An absolute address (RFC 3986), or one in short form such as ``example:thing``."""
+    """An absolute URI (RFC 3986), or one in short form such as ``example:thing``."""
 
     __slots__ = ()
     form = re.compile(r"[A-Za-z][A-Za-z0-9+.\-]*:[!#-;=?-\[\]_a-z~]+")
-    takes = "takes a URI, such as urn:epc:id:sgln:0614141.00001.0"
+    takes = "must be a URI, such as urn:epc:id:sgln:0614141.00001.0"
 
 
 class Reference(Text):
-    """An absolute or relative address (``xsd:anyURI``), such as a bare UUID, an order number or the name of a line."""
+    """An absolute or relative URI (``xsd:anyURI``), such as a bare UUID, an order number or the name of a line."""
 
     __slots__ = ()
     form = re.compile(r"[!-~]([ -~]*[!-~])?")
-    takes = "takes a URI or a name in ASCII"
+    takes = "must be a URI or a name in ASCII"
 
 
 class Word(Text):
-    """A word of a vocabulary, bare or as its web address."""
+    """A term of a vocabulary, bare or as its URI."""
 
     __slots__ = ()
     form = re.compile(r"[!-~]+")
@@ -69,7 +69,7 @@ class Time(Text):
         r"[0-9]{4}-[01][0-9]-[0-3][0-9][Tt ][0-2][0-9]:[0-5][0-9]:[0-6][0-9](\.[0-9]+)?"
         r"([Zz]|[+\-][0-2][0-9]:?[0-5][0-9])"
     )
-    takes = "takes a time with its zone, such as 2026-12-17T10:00:00+01:00"
+    takes = "must be a time with its zone, such as 2026-12-17T10:00:00+01:00"
 
 
 class LocalTime(Text):
@@ -77,7 +77,7 @@ class LocalTime(Text):
 
     __slots__ = ()
     form = re.compile(Time.form.pattern + "?")
-    takes = "takes a date and a time, such as 2026-12-17T10:00:00+01:00"
+    takes = "must be a date and a time, such as 2026-12-17T10:00:00+01:00"
 
 
 class Offset(Text):
@@ -85,7 +85,7 @@ class Offset(Text):
 
     __slots__ = ()
     form = re.compile(r"[+\-]((0[0-9]|1[0-3]):[0-5][0-9]|14:00)")
-    takes = "takes an offset such as +01:00"
+    takes = "must be an offset such as +01:00"
 
 
 class Unit(Text):
@@ -103,7 +103,7 @@ class Hex(Text):
 
 
 class Version(Text):
-    """Numbers with dots."""
+    """A version such as ``2.0``."""
 
     __slots__ = ()
     form = re.compile(r"[0-9]+(\.[0-9]+)*")
@@ -133,11 +133,11 @@ def _camel(field: str) -> str:
 
 
 class Part(msgspec.Struct, frozen=True, rename=_camel, forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
-    """A part of an event. Its fields have the names of the JSON fields, written in snake case."""
+    """The base of events and their elements. Fields have the names of the JSON fields, written in snake case."""
 
 
 class Quantity(Part, frozen=True, kw_only=True):
-    """An amount of one class of things. Without a unit of measure, it is a number of things."""
+    """An amount of one class of objects. Without a unit of measure, it is a number of objects."""
 
     epc_class: Uri
     quantity: float | None = None
@@ -158,21 +158,21 @@ class Transaction(Part, frozen=True, kw_only=True):
 
 
 class Source(Part, frozen=True, kw_only=True):
-    """The previous owner or place of the things."""
+    """The previous owner or place of the objects."""
 
     type: Word
     source: Reference
 
 
 class Destination(Part, frozen=True, kw_only=True):
-    """The next owner or place of the things."""
+    """The next owner or place of the objects."""
 
     type: Word
     destination: Reference
 
 
 class PersistentDisposition(Part, frozen=True, kw_only=True):
-    """Conditions of the things that begin with this event, or end with it."""
+    """Conditions of the objects that begin with this event, or end with it."""
 
     set: Words | None = None
     unset: Words | None = None
@@ -254,7 +254,7 @@ class Event(Part, frozen=True, kw_only=True, tag_field="type"):
 
 
 class ObjectEvent(Event, frozen=True, kw_only=True, tag="ObjectEvent"):
-    """Something happened to things: they were made, seen, shipped, received, dispensed or destroyed."""
+    """Something happened to objects: they were made, seen, shipped, received, dispensed or destroyed."""
 
     action: Action
     epc_list: Uris | None = None
@@ -263,7 +263,7 @@ class ObjectEvent(Event, frozen=True, kw_only=True, tag="ObjectEvent"):
 
 
 class AggregationEvent(Event, frozen=True, kw_only=True, tag="AggregationEvent"):
-    """Things were put into a container, seen in it, or taken out."""
+    """Objects were put into a container, seen in it, or taken out."""
 
     action: Action
     parent_id: Uri | None = None
@@ -272,7 +272,7 @@ class AggregationEvent(Event, frozen=True, kw_only=True, tag="AggregationEvent")
 
 
 class AssociationEvent(Event, frozen=True, kw_only=True, tag="AssociationEvent"):
-    """Things were built into another thing or a place, or taken out."""
+    """Objects were built into another object or a place, or taken out."""
 
     action: Action
     parent_id: Uri
@@ -281,7 +281,7 @@ class AssociationEvent(Event, frozen=True, kw_only=True, tag="AssociationEvent")
 
 
 class TransactionEvent(Event, frozen=True, kw_only=True, tag="TransactionEvent"):
-    """Things were added to an order, invoice or other business transaction, or removed from it."""
+    """Objects were added to an order, invoice or other business transaction, or removed from it."""
 
     action: Action
     biz_transaction_list: Annotated[tuple[Transaction, ...], Meta(min_length=1)]
@@ -291,7 +291,7 @@ class TransactionEvent(Event, frozen=True, kw_only=True, tag="TransactionEvent")
 
 
 class TransformationEvent(Event, frozen=True, kw_only=True, tag="TransformationEvent"):
-    """Things were used up to make others."""
+    """Objects were used up to make others."""
 
     input_epc_list: Uris = msgspec.field(default=(), name="inputEPCList")
     input_quantity_list: tuple[Quantity, ...] = ()
@@ -305,7 +305,7 @@ AnyEvent = ObjectEvent | AggregationEvent | AssociationEvent | TransactionEvent 
 
 
 def things_of(event: AnyEvent) -> Iterator[tuple[str, str]]:
-    """Yield each thing that an event names, after its role in the event."""
+    """Yield (role, URI) for each object that an event names."""
     lists: Iterable[tuple[str, Iterable[str]]]
     match event:
         case TransformationEvent():
@@ -335,8 +335,8 @@ def things_of(event: AnyEvent) -> Iterator[tuple[str, str]]:
 
 
 # --- GS1's Core Business Vocabulary 2.0 -------------------------------------------------------------------------------
-# A word may be written bare (``shipping``), as GS1's web address, or as its short form ``cbv:BizStep-shipping``.
-# Senders may use other words with an address of their own. A word with a GS1 address must be in GS1's list.
+# A term may be written bare (``shipping``), as GS1's URI, or as its short form ``cbv:BizStep-shipping``.
+# Senders may use other terms with a URI of their own. A term with a GS1 URI must be in GS1's list.
 
 
 CBV = "https://ref.gs1.org/cbv/"
@@ -360,13 +360,13 @@ _SAME_ADDRESSES = {
     CBV: ("https://ns.gs1.org/cbv/", "http://ns.gs1.org/cbv/"),
     GS1: ("gs1:", "http://gs1.org/voc/", "https://www.gs1.org/voc/", "http://www.gs1.org/voc/"),
 }
-"""Addresses that XML and older documents use instead of GS1's current ones."""
+"""URIs that XML and older documents use instead of GS1's current ones."""
 _ALL_GS1 = (_URN, *(start for address, others in _SAME_ADDRESSES.items() for start in (address, *others)))
 
 
 @dataclass(frozen=True, slots=True)
 class Vocabulary:
-    """A list of words: its subject (``of``), the beginning of their addresses, older beginnings, and the words."""
+    """A GS1 vocabulary: its subject (``of``), its URI prefix, older prefixes, and its terms."""
 
     of: str
     address: str
@@ -374,7 +374,7 @@ class Vocabulary:
     words: frozenset[str]
 
     def known(self, word: str) -> str:
-        """Return a word in the spelling of this list, ignoring its letter case. Return other words unchanged."""
+        """Return a term in the spelling of this list, ignoring its letter case. Return other terms unchanged."""
         if word in self.words:
             return word
         start = next((each for each in (self.address, *self.others) if word.startswith(each)), "")
@@ -460,7 +460,7 @@ WORDS: Mapping[tuple[str, str], Vocabulary] = {
 
 
 def expanded(value: str, prefixes: Mapping[str, str]) -> str:
-    """Expand the short form of an address, such as ``cbv:Disp-active``. Return other values unchanged."""
+    """Expand the short form of a URI, such as ``cbv:Disp-active``. Return other values unchanged."""
     prefix, colon, rest = value.partition(":")
     return prefixes[prefix] + rest if colon and prefix in prefixes else value
 
@@ -471,7 +471,7 @@ def standard_prefix(namespace: str) -> str | None:
 
 
 def bare_word(text: str, vocabulary: Vocabulary) -> str:
-    """Return a GS1 word without its address, in any of its spellings. Return other texts unchanged.
+    """Return a GS1 term without its URI, in any of its spellings. Return other texts unchanged.
 
     The short form ``cbv:`` stays, since the event hash of GS1's reference implementation keeps it.
     """
@@ -482,10 +482,10 @@ def bare_word(text: str, vocabulary: Vocabulary) -> str:
 
 
 def address_of(word: str, vocabulary: Vocabulary) -> str:
-    """Return a word's web address. Addresses of other organisations stay as they are.
+    """Return a term's URI. URIs of other organisations stay as they are.
 
     Raises:
-        ValueError: a bare word, or a word with a GS1 address, is not in GS1's list.
+        ValueError: a bare term, or a term with a GS1 URI, is not in GS1's list.
     """
     address = expanded(word, PREFIXES)
     bare = bare_word(address, vocabulary)
@@ -513,7 +513,7 @@ def check_event(event: AnyEvent) -> None:
     """
     _check_words(event)
     if isinstance(event, ObjectEvent | TransformationEvent) and any(":" not in name for name in event.ilmd or ()):
-        raise ValueError("ilmd: its fields take a namespace")
+        raise ValueError("ilmd: its fields require a namespace")
     for element in event.sensor_element_list:
         _check_sensors(element)
     match event:
@@ -523,7 +523,7 @@ def check_event(event: AnyEvent) -> None:
             _check_children(event)
         case TransactionEvent():
             if event.action != "DELETE" and event.epc_list is None and not event.quantity_list:
-                raise ValueError("epcList: names nothing that the transaction is about")
+                raise ValueError("epcList: is required unless the event has a quantityList")
             _check_things("epcList", event.epc_list or ())
             _check_quantities("quantityList", event.quantity_list)
         case TransformationEvent():
@@ -569,7 +569,7 @@ def instant(text: str) -> datetime:
     try:
         return datetime.fromisoformat(text.upper())
     except ValueError:
-        raise ValueError("there is no such time") from None
+        raise ValueError("invalid date or time") from None
 
 
 def _check_words(event: AnyEvent) -> None:
@@ -589,7 +589,7 @@ def _check_words(event: AnyEvent) -> None:
         for word in words:
             _check_word("persistentDisposition", word, DISPOSITION)
         if len(set(words)) < len(words):
-            raise ValueError("persistentDisposition: names something twice")
+            raise ValueError("persistentDisposition: has a duplicate value")
     _moment("eventTime", event.event_time)
     if event.record_time:
         _moment("recordTime", event.record_time)
@@ -627,21 +627,21 @@ def _check_sensors(element: SensorElement) -> None:
 
 def _check_object(event: ObjectEvent) -> None:
     if event.ilmd is not None and event.action != "ADD":
-        raise ValueError("ilmd: stands only where things are made (action ADD)")
+        raise ValueError("ilmd: is allowed only with the action ADD")
     sensed = event.sensor_element_list and event.read_point
     if event.epc_list is None and not event.quantity_list and not sensed:
-        raise ValueError("epcList: names nothing that the event is about")
+        raise ValueError("epcList: is required unless the event has a quantityList, or sensor data and a readPoint")
     _check_things("epcList", event.epc_list or ())
     _check_quantities("quantityList", event.quantity_list)
 
 
 def _check_children(event: AggregationEvent | AssociationEvent) -> None:
     if event.action != "OBSERVE" and not event.parent_id:
-        raise ValueError("parentID: is needed where things are put in or taken out")
+        raise ValueError("parentID: is required with the actions ADD and DELETE")
     if event.action != "DELETE" and not event.child_epcs and not event.child_quantity_list:
-        raise ValueError("childEPCs: names nothing that is inside")
+        raise ValueError("childEPCs: is required unless the event has a childQuantityList")
     if event.parent_id in event.child_epcs:
-        raise ValueError("childEPCs: nothing contains itself")
+        raise ValueError("childEPCs: must not include the parentID")
     _check_things("childEPCs", event.child_epcs)
     _check_quantities("childQuantityList", event.child_quantity_list)
 
@@ -650,7 +650,7 @@ def _check_transformation(event: TransformationEvent) -> None:
     inputs = event.input_epc_list or event.input_quantity_list
     outputs = event.output_epc_list or event.output_quantity_list
     if not (inputs and outputs) and not (event.transformation_id and (inputs or outputs)):
-        raise ValueError("inputEPCList: takes inputs and outputs, or a transformationID that joins several events")
+        raise ValueError("inputEPCList: requires inputs and outputs, or a transformationID that joins several events")
     _check_things("inputEPCList", event.input_epc_list)
     _check_things("outputEPCList", event.output_epc_list)
     _check_quantities("inputQuantityList", event.input_quantity_list)
@@ -661,23 +661,23 @@ def _check_things(field: str, uris: Iterable[str]) -> None:
     seen: set[str] = set()
     for uri in uris:
         if uri in seen:
-            raise ValueError(f"{field}: names something twice")
+            raise ValueError(f"{field}: has a duplicate value")
         seen.add(uri)
         elements = _identified(field, uri)
         if elements and "01" in elements and not elements.keys() & _INSTANCE_KEYS:
-            raise ValueError(f"{field}: a kind or lot of products stands in the list of quantities")
+            raise ValueError(f"{field}: a GTIN or lot without a serial number belongs in the quantity list")
 
 
 def _check_quantities(field: str, quantities: tuple[Quantity, ...]) -> None:
     for quantity in quantities:
         elements = _identified(field, quantity.epc_class)
         if elements and elements.keys() & _INSTANCE_KEYS:
-            raise ValueError(f"{field}: a single thing stands in the list of EPCs")
+            raise ValueError(f"{field}: a serialised item belongs in the EPC list")
         if quantity.quantity is not None:
             if not 0 < quantity.quantity < inf:
-                raise ValueError(f"{field}: a quantity is a number greater than 0")
+                raise ValueError(f"{field}: a quantity must be greater than 0")
             if quantity.uom is None and quantity.quantity != int(quantity.quantity):
-                raise ValueError(f"{field}: without a unit of measure things are counted whole")
+                raise ValueError(f"{field}: a quantity without a unit of measure must be a whole number")
 
 
 def _identified(field: str, uri: str) -> Elements | None:
@@ -726,7 +726,7 @@ def milliseconds(time: str) -> int:
 # implementation for JSON, including its peculiarities, because partners compute the same hash.
 #
 # That implementation still gives different hashes to some equal events: it does not expand GS1's own short forms, and
-# it writes JSON's ``true`` differently from XML's. ``plain_id`` is the same for these events too.
+# it writes JSON's ``true`` differently from XML's. ``normalised_event_id`` is the same for these events too.
 
 
 class _Node(NamedTuple):
@@ -892,7 +892,7 @@ def _canonical(inside: str, name: str, value: str, prefixes: Mapping[str, str]) 
         try:
             moment = instant(text).astimezone(UTC) + timedelta(microseconds=500)
         except (ValueError, OverflowError):
-            raise ValueError(f"{name}: there is no such time") from None
+            raise ValueError(f"{name}: invalid date or time") from None
         return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment.microsecond // 1000:03}Z"
     vocabulary = WORDS.get((inside, name))
     if vocabulary and text in vocabulary.words:

@@ -1,18 +1,17 @@
-"""Submits the calls that put an event on the ledger, in this member's name.
+"""Submits the transactions that put an event on the ledger, in this member's name.
 
 The ledger refuses events that cannot be true. An event that moves no product, such as a temperature, changes nothing on
 the ledger, but the products that it names must exist.
 
-``Acts`` carries out one event. The other classes handle what takes several events: the answer to a shipment, a
-transformation in which a member makes packs from other goods, and the recall of such packs.
+``EventExecutor`` executes one event. ``ShipmentEventBatcher`` combines events that receive or cancel one shipment.
 """
 
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 import trio
 
@@ -20,8 +19,8 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import digital_link
 from caretrace.protocol.gs1 import Gs1Error
-from caretrace.protocol.product import Ending, Level, LotRecalled, Reason, lot_id
-from caretrace.protocol.product_state import LOTS, SERIES
+from caretrace.protocol.product import Ending, Level, Reason, lot_id
+from caretrace.protocol.product_state import LOTS
 from node.hospital.supply_chain.epcis.comparison import (
     GIVING,
     RECEIVING,
@@ -57,13 +56,10 @@ from node.hospital.supply_chain.epcis.model import (
     TransactionEvent,
     TransformationEvent,
     Uri,
-    canonical_uri,
     expanded,
-    identifiers,
 )
 from node.hospital.supply_chain.epcis.quantities import Counts, Quantities, counts_in
-from node.hospital.supply_chain.epcis.store import EventStore, StoreFullError
-from node.hospital.supply_chain.operations import Agreement, Lot
+from node.hospital.supply_chain.operations import Agreement
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.stock import Pack, TradeError
 from node.hospital.supply_chain.wiring import SupplyChain
@@ -98,10 +94,10 @@ class OtherEvents(NamedTuple):
 
 
 class Acts:
-    """Carries out events."""
+    """Turns one EPCIS event into ledger transactions."""
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
-        """Submit calls through ``trade``."""
+        """Submit transactions through ``trade``."""
         self._trade = trade
         self._ledger = ledger
         self._origin = Origin(trade, ledger)
@@ -116,13 +112,13 @@ class Acts:
     async def carry_out(
         self, event: AnyEvent, content: Json, prefixes: Mapping[str, str], others: OtherEvents
     ) -> list[Submission] | None:
-        """Submit the calls for an event. The list is empty if the event moves nothing.
+        """Submit the transactions for an event. The list is empty if the event moves nothing.
 
-        Returns None if the event is already on the ledger, or is another member's act.
+        Returns None if the event is already on the ledger, or is another member's operation.
 
         Raises:
             TradeError: this member cannot do what the event says, or the event is incomplete.
-            UnprovenError: the event is not on the ledger, and another member has to report it.
+            UnconfirmedEventError: the event is not on the ledger, and another member has to report it.
         """
         if self._partners.is_earlier(event, others.later_shipments):
             return None if await self._partners.compare(event) else []
@@ -173,7 +169,7 @@ class Acts:
         said = condition_of(event)
         if said.is_destroyed or not self._conditions.hold(said, *found):
             words = ", ".join(sorted(said.words))
-            detail = f"that goods are {words} is said first by an ObjectEvent that names them"
+            detail = f"first report these goods as {words} in an ObjectEvent"
             raise TradeError("epcis.incomplete", detail, "disposition")
 
     async def _object(self, event: ObjectEvent, fields: Json, ilmd: LotFields) -> list[Submission] | None:
@@ -205,7 +201,7 @@ class Acts:
     async def _then(
         self, done: list[Submission] | None, counted: Callable[[], Awaitable[list[Submission] | None]]
     ) -> list[Submission] | None:
-        """Carry out the quantities of an event after its other goods. If they fail, only those are repeated safely."""
+        """Execute the quantities of an event after its other goods. If they fail, only those are repeated safely."""
         for each in done or ():
             await self._trade.settlement.wait_for(each.transaction)
         try:
@@ -227,7 +223,9 @@ class Acts:
 
     async def _make_counted(self, event: AnyEvent, counts: Counts, ilmd: LotFields) -> list[Submission] | None:
         if other := next((lot for _, lot in counts if ilmd.lot not in (None, lot)), None):
-            raise TradeError("epcis.incomplete", f"the quantity is of lot {other}, and the ilmd has another", "ilmd")
+            raise TradeError(
+                "epcis.incomplete", f"the quantity is of lot {other}, but the ilmd has another lot", "ilmd"
+            )
         made, reason = await self._quantities.commission(event, counts, ilmd.expiry), condition_of(event).reason
         return await self._counted_aside(made, counts, reason) if made and reason else made
 
@@ -237,7 +235,7 @@ class Acts:
         return before + await self._trade.counter.put_aside(self._quantities.choose(counts, "usable only"), reason)
 
     async def _act_on_counted(self, event: ObjectEvent, counts: Counts, fields: Json) -> list[Submission] | None:
-        """Carry out an event about packs without serial numbers."""
+        """Execute an event about packs without serial numbers."""
         said, step, quantities = condition_of(event), step_of(event), self._quantities
         is_ended = step != "void_shipping" and is_ending(event, said)
         if quantities.is_partners(event, counts):
@@ -265,7 +263,7 @@ class Acts:
         """Put packs without serial numbers into a container, or take them out."""
         outer = named([event.parent_id] if event.parent_id else []).containers
         if not outer:
-            raise TradeError("epcis.incomplete", "the ledger follows containers by their SSCC", "parentID")
+            raise TradeError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
         sscc, contents = outer[0], self._trade.contents
         if event.action == "DELETE":
             if self._origin.is_unpacked(event, sscc):
@@ -282,7 +280,7 @@ class Acts:
     async def _act(
         self, event: ObjectEvent, found: NamedGoods, said: Condition, step: str | None, fields: Json
     ) -> list[Submission] | None:
-        """Carry out an event about packs and containers."""
+        """Execute an event about packs and containers."""
         if step == "void_shipping":  # Its action DELETE ends the shipment, not the goods.
             return await self._void(found)
         is_ended = is_ending(event, said)
@@ -304,7 +302,7 @@ class Acts:
         if said.is_sound and self._conditions.are_barred(*found):
             raise UnprovenError("condition")
         if said.is_given and not all(map(self._conditions.is_dispensed, found.packs)):
-            detail = "a pack is given to a patient by an event with the step dispensing"
+            detail = "to dispense a pack, send an event with the step dispensing"
             raise TradeError("epcis.incomplete", detail, "bizStep")
         self._conditions.check_out_of_use(said, found.packs)
         return []
@@ -321,7 +319,7 @@ class Acts:
         if may_be_partners and self._origin.is_before_arrival(event, *found):
             return None
         if is_return and any(map(self._conditions.is_dispensed, found.packs)):
-            _refuse_containers(found, "is taken back")
+            _refuse_containers(found, "taken back")
             for pack in found.packs:  # Check all of them first, so that a refused event takes none back.
                 self._trade.counter.dispensed_by(pack)
             return [await self._trade.counter.take_back(pack) for pack in found.packs]
@@ -332,7 +330,7 @@ class Acts:
         return await self._then_aside(received, found, said.reason)
 
     async def _then_aside(self, before: list[Submission], found: NamedGoods, reason: Reason | None) -> list[Submission]:
-        """If there is a reason, put goods into quarantine once the earlier calls are on the ledger."""
+        """If there is a reason, put goods into quarantine once the earlier transactions are on the ledger."""
         if reason is None:
             return before
         for done in before:
@@ -340,7 +338,7 @@ class Acts:
         return before + await self._put_aside(found, reason)
 
     def _refuse_lots(self, quantities: Iterable[Quantity], field: str) -> None:
-        """Refuse a lot without the serial numbers of its packs, or without their number if they have none."""
+        """Refuse a lot without the serial numbers of its packs, or without their count if they have none."""
         for each in quantities:
             for elements in lots_in([each]):
                 gtin, lot = elements["01"], elements["10"]
@@ -348,7 +346,7 @@ class Acts:
                     if count_of(each) is None:
                         raise TradeError("epcis.incomplete", f"give the number of packs of lot {lot}", "quantity")
                 elif LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None:
-                    raise TradeError("epcis.incomplete", f"name the packs that are meant, in the {field}", field)
+                    raise TradeError("epcis.incomplete", f"this lot is serialised: list its packs in {field}", field)
 
     async def _put_aside(self, found: NamedGoods, reason: Reason) -> list[Submission]:
         done = [each for sscc in found.containers for each in await self._trade.containers.put_aside(sscc, reason)]
@@ -371,7 +369,7 @@ class Acts:
                 continue
             if not is_destroyed:
                 containers.closed(sscc)
-                detail = "its packs lie in it still: unpack it first, or say that it is destroyed (bizStep destroying)"
+                detail = "it still contains packs: unpack it first, or report it as destroyed (bizStep destroying)"
                 raise TradeError("product.in_container", f"container {sscc}: {detail}", "epcList")
             done += await containers.destroy(sscc)
         ending: Ending = "destroyed" if is_destroyed else "decommissioned"
@@ -380,7 +378,7 @@ class Acts:
     async def _transform_all(
         self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents
     ) -> list[Submission] | None:
-        """Carry out a transformation, also for the packs without serial numbers that it uses and makes."""
+        """Execute a transformation, also for the packs without serial numbers that it uses and makes."""
         used = self._quantities.of(event.input_quantity_list)
         new = self._new_counts(event.output_quantity_list, named(event.output_epc_list).packs)
         is_own = not self._quantities.is_partners(event, used)
@@ -405,7 +403,7 @@ class Acts:
         for pack in packs if expiry_s else ():
             if (ends_s := self._conditions.lot_of(pack).expiry_s) < expiry_s:
                 detail = f"{pack} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
-                raise TradeError("product.wrong_expiry", f"{detail}: repackaged, it cannot expire later", "ilmd")
+                raise TradeError("product.wrong_expiry", f"{detail}: repackaging cannot extend the expiry", "ilmd")
 
     async def _transform(
         self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents, counted: Sequence[Pack]
@@ -417,7 +415,7 @@ class Acts:
         def check_used(expiry_s: int) -> None:
             if new:
                 others.check_sources(expiry_s if is_repackaged else 0)
-            _refuse_containers(found, "is transformed")
+            _refuse_containers(found, "transformed")
             for elements in lots_in(event.input_quantity_list):
                 if self._conditions.is_lot_recalled(elements["01"], elements["10"]):
                     raise TradeError("product.recalled", f"lot {elements['10']} is recalled", "inputQuantityList")
@@ -457,7 +455,7 @@ class Acts:
         """Commission packs, and first call ``check`` with their expiry. Return None if they are already on the ledger.
 
         Raises:
-            UnprovenError: the event has no lot or no expiry. GS1 allows that, but the ledger does not.
+            UnconfirmedEventError: the event has no lot or no expiry. GS1 allows that, but the ledger does not.
         """
         if not packs:
             return []
@@ -468,7 +466,7 @@ class Acts:
                 return None
             raise UnprovenError("lot")
         if not isinstance(lot, str) or not isinstance(expiry, str):
-            detail = "cbvmda:lotNumber and cbvmda:itemExpirationDate are texts"
+            detail = "cbvmda:lotNumber and cbvmda:itemExpirationDate must be strings"
             raise TradeError("epcis.incomplete", detail, "ilmd")
         products: dict[str, list[Pack]] = defaultdict(list)
         for pack in packs:
@@ -483,7 +481,9 @@ class Acts:
             return None
         if not all(map(self._origin.is_maker, new)):
             raise TradeError(
-                "product.not_maker", "the ledger does not have these packs, and another makes them", "epcList"
+                "product.not_maker",
+                "these packs are not on the ledger, and only their manufacturer can commission them",
+                "epcList",
             )
         if check is not None:
             check(expiry_s)
@@ -493,8 +493,8 @@ class Acts:
         return [await desk.commission(gtin, lot, expiry_s, serials) for gtin, serials in new.items()]
 
     async def _dispense(self, found: NamedGoods, said: Condition, fields: Json) -> list[Submission]:
-        """Dispense packs to a patient or a ward. If they are ``partially_dispensed``, they stay here: only note it."""
-        _refuse_containers(found, "is dispensed")
+        """Dispense packs to a patient or a ward. ``partially_dispensed`` packs are recorded, and stay in stock."""
+        _refuse_containers(found, "dispensed")
         patient, ward = (fields.get(OWN_NAMESPACE + name) for name in ("patient", "ward"))
         is_part = "partially_dispensed" in said.words
         if isinstance(ward, str) and ward and patient is None and not is_part:
@@ -517,13 +517,13 @@ class Acts:
         """Start a recall, or check that goods which an event reports as recalled are recalled on the ledger."""
         lots = [(elements["01"], elements["10"]) for elements in lots_in(event.quantity_list)]
         if not lots and not found.packs and not found.containers:
-            raise TradeError("epcis.incomplete", "a recall names lots, packs or containers", "epcList")
+            raise TradeError("epcis.incomplete", "a recall must name lots, packs or containers", "epcList")
         levels: tuple[Level, ...] = (1, 2, 3)
         wanted = fields.get(OWN_NAMESPACE + "recallLevel")
         # In XML, the level is a text.
         level = 1 if wanted is None else next((each for each in levels if wanted in (each, str(each))), None)
         if level is None:
-            raise TradeError("epcis.incomplete", "the level of a recall is 1, 2 or 3", "recallLevel")
+            raise TradeError("epcis.incomplete", "the level of a recall must be 1, 2 or 3", "recallLevel")
         # An event without a level does not change a lot that is already recalled. Only a named level can do that.
         least: Level = 3 if wanted is None else level
         lots = [each for each in lots if not self._conditions.is_lot_recalled(*each, least)]
@@ -566,7 +566,7 @@ class Acts:
 
     async def _send(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission]:
         if not (receivers := self._receivers(event)):
-            detail = "no destination is a member's: its GLN begins with the member's company prefix"
+            detail = "no destination is a member: one GLN must begin with a member's company prefix"
             raise TradeError("epcis.incomplete", detail, "destinationList")
         documents = tuple(each.biz_transaction[:128] for each in event.biz_transaction_list)[:DOCUMENTS_MAX]
         agreed = Agreement(documents, "", self._ledger.head.header.time_ms // 1000 + ACCEPTANCE_S)
@@ -629,7 +629,7 @@ class Acts:
         if event.action == "ADD" and not inside.packs and not inside.containers:
             return []
         if not outer:
-            raise TradeError("epcis.incomplete", "the ledger follows containers by their SSCC", "parentID")
+            raise TradeError("epcis.incomplete", "the parentID of a container must be an SSCC", "parentID")
         if event.action == "DELETE":
             return await self._take_out(event, outer[0], inside)
         if self._origin.is_packed(event, outer[0], *inside):
@@ -649,39 +649,39 @@ class Acts:
             raise UnprovenError("partner")
         if not inside.packs and not inside.containers:
             if event.child_epcs or event.child_quantity_list:
-                return []  # The ledger does not follow the things that were taken out.
+                return []  # The ledger does not track the things that were taken out.
             return [await self._trade.desk.unpack(sscc)]
         return await self._trade.contents.take_out(inside.packs, inside.containers, sscc)
 
 
 def _refuse_containers(found: NamedGoods, what: str) -> None:
     if found.containers:
-        detail = f"a container is not what {what}: unpack it, and name its packs"
+        detail = f"a container cannot be {what}: unpack it, and name its packs"
         raise TradeError("product.in_container", detail, "epcList")
 
 
-# --- Several events that answer one shipment --------------------------------------------------------------------------
+# --- Several events that receive or cancel one shipment ---------------------------------------------------------------
 
 
 TOGETHER_MAX = 32
 
 
 class SharedAnswers:
-    """Receives or cancels a shipment with one call, even if several events of a document each name a part of it.
+    """Receives or cancels a shipment with one transaction, even if several events of a document each name a part of it.
 
     Many systems write an event for each pack that arrives. Under protocol version 0, the rest of a shipment goes back
     to its sender as soon as a part is received, so all parts must be received together.
     """
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
-        """Submit calls through ``trade``."""
+        """Submit transactions through ``trade``."""
         self._trade = trade
         self._origin = Origin(trade, ledger)
 
     async def give(self, events: Mapping[int, AnyEvent]) -> dict[int, list[Submission]]:
         """Receive or cancel each shipment that at least two of these events name.
 
-        Returns the submitted calls by the place of each event. The caller handles all other events one by one.
+        Returns the submitted transactions by the place of each event. The caller handles all other events one by one.
         """
         if len(events) < 2:
             return {}
@@ -713,7 +713,7 @@ class SharedAnswers:
         return done
 
     def _is_own(self, event: AnyEvent) -> bool:
-        """Tell whether an event reports this member's own act. An event that deletes goods receives nothing."""
+        """Tell whether an event reports this member's own operation. An event that deletes goods receives nothing."""
         if step_of(event) not in RECEIVING:
             return True
         return getattr(event, "action", None) != "DELETE" and not self._origin.is_partners_receiving(event)
@@ -736,7 +736,7 @@ class SharedAnswers:
             return False
 
     async def _answer(self, shipment: bytes, goods: Sequence[NamedGoods], *, is_arriving: bool) -> list[Submission]:
-        """Submit the calls for a shipment. If that fails, return none, so that each event is handled by itself."""
+        """Submit a shipment's transactions. If that fails, return none, so that each event is handled by itself."""
         answers = self._trade.answers
         if not self._is_in_shipment(_joined(goods)):
             goods = list(filter(self._is_in_shipment, goods))
@@ -762,318 +762,3 @@ def _answered_goods(event: AnyEvent) -> NamedGoods:
     if isinstance(event, AggregationEvent):
         return named([event.parent_id] if event.parent_id else event.child_epcs)
     return named(event.epc_list or ()) if isinstance(event, ObjectEvent | TransactionEvent) else NamedGoods([], [])
-
-
-# --- The events of one transformation ---------------------------------------------------------------------------------
-# Some events name the inputs, others the outputs. They share a ``transformationID``, and may be in separate documents.
-# If an input cannot be used, no packs may be made.
-
-
-_BARRING = frozenset(
-    f"product.{word}" for word in ("recalled", "quarantined", "expired", "wrong_expiry", "already_dispensed")
-)
-"""Refusals that make the inputs unusable for good. After other refusals, such as for a misprint, a corrected event may
-follow."""
-
-
-class _Part(NamedTuple):
-    """The part of a transformation that an event describes. ``name`` is None if no other event can belong to it."""
-
-    name: str | None
-    uses: bool
-    makes: bool
-
-
-class _Earlier(NamedTuple):
-    """What earlier documents say about a transformation. ``unused`` and ``ends_s`` are by the hashes of the events."""
-
-    unused: dict[str, str]
-    ends_s: dict[str, int]
-    made: list[str]
-    made_until_s: int
-
-
-class Transformations:
-    """Remembers whether the inputs of transformations could be used, in this document and in earlier ones."""
-
-    def __init__(self, first_expiry_s: Callable[[Iterable[str]], int | None], store: EventStore) -> None:
-        """Start a document; ``first_expiry_s`` returns the earliest expiry of some packs."""
-        self._first_expiry_s = first_expiry_s
-        self._store = store
-        self._ends_s: dict[str, int] = {}
-        self._unused: dict[str, dict[int, str]] = defaultdict(dict)
-        self._earlier: dict[str, _Earlier] = {}
-
-    def note(self, place: int, event: Json, result: Json) -> None:
-        """Note the result of an event. Without a ``status``, the event will be tried again."""
-        part = _part(event)
-        if part.name is None or not part.uses:
-            return
-        self._unused[part.name].pop(place, None)
-        status = result.get("status")
-        if status == "refused":
-            self._unused[part.name][place] = result["code"]
-        elif status and (ends_s := self._first_expiry_s(event.get("inputEPCList", ()))) is not None:
-            self._ends_s[part.name] = min(ends_s, self._ends_s.get(part.name, ends_s))
-            if not result["transactions"]:  # The packs were ended before, or by another member.
-                self._unused[part.name][place] = "product.not_holder"
-
-    def made_from_unusable(self, event: Json, result: Json) -> list[str]:
-        """Store, for later documents, whether the inputs that an event names could be used.
-
-        If not, return the packs that earlier documents have already made in the same transformation.
-        """
-        part = _part(event)
-        if part.name is None or not part.uses or "hash" not in result:
-            return []
-        earlier, event_id, code = self._earlier_of(part.name), result["hash"], result.get("code")
-        if code in _BARRING:
-            self._keep(part.name, event_id, code)
-            return earlier.made
-        if earlier.unused.pop(event_id, None):
-            self._keep(part.name, event_id, None)
-        return []
-
-    def _keep(self, transformation: str, event_id: str, code: str | None) -> None:
-        try:
-            self._store.note_unusable(transformation, event_id, code)
-        except StoreFullError as error:
-            log.error("later documents do not know that an event of %s was refused: %s", transformation, error)
-
-    def made_until_s(self, event: Json) -> int:
-        """Return the latest expiry of packs that this transformation made in earlier documents; 0 if there are none."""
-        name = _part(event).name
-        return self._earlier_of(name).made_until_s if name else 0
-
-    def _earlier_of(self, name: str) -> _Earlier:
-        if name not in self._earlier:
-            found = self._earlier[name] = _Earlier(self._store.unusable(name), {}, [], 0)
-            until_s = 0
-            for report in self._store.reports_of(name):
-                # Canonical URIs leave out the lot and the expiry that a label may contain.
-                sides = (report.content.get(side, ()) for side in ("inputEPCList", "outputEPCList"))
-                used, made = (list(map(canonical_uri, uris)) for uris in sides)
-                if (ends_s := self._first_expiry_s(used)) is not None:
-                    found.ends_s[report.id] = ends_s
-                    if not report.transactions:
-                        found.unused[report.id] = "product.not_holder"
-                found.made.extend(made)
-                until_s = max(until_s, self._first_expiry_s(made) or 0)
-            self._earlier[name] = found._replace(made_until_s=until_s)
-        return self._earlier[name]
-
-    def check_used(self, place: int, event_id: str, event: Json, expiry_s: int) -> None:
-        """Before an event makes packs, check that all inputs in other events of the transformation could be used.
-
-        Raises:
-            TradeError: an input could not be used here, or expires before ``expiry_s``.
-        """
-        name = _part(event).name
-        if name is None:
-            return
-        earlier = self._earlier_of(name)
-        codes = [code for other, code in self._unused.get(name, {}).items() if other != place]
-        codes += [code for other, code in earlier.unused.items() if other != event_id]
-        if codes:
-            detail = "another event tells what these packs were made from, and that cannot be used here"
-            raise TradeError(codes[0], detail, "transformationID")
-        ends_s = (*earlier.ends_s.values(), self._ends_s.get(name, expiry_s))
-        if min(ends_s) < expiry_s:
-            detail = "a pack that these were made from expires earlier: repackaged, it cannot expire later"
-            raise TradeError("product.wrong_expiry", detail, "ilmd")
-
-
-def used_first(events: Sequence[Json]) -> list[int]:
-    """Return the places of events in order, but with the inputs of a transformation before its outputs."""
-    made: dict[str, int] = {}
-    order: list[tuple[int, bool, int]] = []
-    for place, part in enumerate(map(_part, events)):
-        if part.name is not None and part.makes:
-            made.setdefault(part.name, place)
-        first = None if part.name is None or part.makes else made.get(part.name)
-        order.append((place if first is None else first, first is None, place))
-    return [place for *_, place in sorted(order)]
-
-
-def _part(event: Json) -> _Part:
-    name = event.get("transformationID")
-    uses, makes = (any(event.get(side + kind) for kind in ("EPCList", "QuantityList")) for side in ("input", "output"))
-    return _Part(canonical_uri(name) if name else None, uses, makes)
-
-
-# --- Recalls of packs that were used in a transformation --------------------------------------------------------------
-
-
-PACKS_TOGETHER_MAX = 1000
-"""Packs that are looked up without a pause. Between these groups the node can vote."""
-AGAIN_S = 10.0
-REFUSALS_MAX = 5
-"""How often the answer to one recall may be refused because of the goods. Other failures are retried without limit."""
-
-
-class RemadePacks:
-    """Makes a recall reach the packs that this member made from recalled ones, directly or in several steps.
-
-    From protocol version 3 on, the ledger knows which lots were made from which. Only the maker's own events know it of
-    single packs.
-    """
-
-    def __init__(self, trade: SupplyChain, ledger: Ledger, store: EventStore) -> None:
-        """Read events from ``store``, and submit calls through ``trade``."""
-        self._trade = trade
-        self._ledger = ledger
-        self._store = store
-        self._conditions = Conditions(trade, ledger)
-        self._origin = Origin(trade, ledger)
-
-    async def on_recall(self, event: LotRecalled) -> None:
-        """Put packs into quarantine that were made from recalled ones. This member then decides about them.
-
-        Packs that patients already have are recalled instead, because only a recall makes pharmacies look for them.
-        Return when the ledger has the quarantines. It refuses a whole call if one pack has changed meanwhile, and a
-        call expires while there is no quorum. Then try again with the packs that are left.
-        """
-        refusals = 0
-        while refusals < REFUSALS_MAX:
-            made, errors = await self._made_from(event), list[TradeError]()
-            for stop in (self._put_aside_after, self._recall_dispensed):
-                try:
-                    await stop(event, made)
-                except TradeError as error:
-                    errors.append(error)
-            if not errors:
-                return
-            log.error("packs made from the recalled lot %s of %s may be in use: %s", event.lot, event.gtin, errors[0])
-            refusals += all(error.code.startswith("product.") for error in errors)
-            await trio.sleep(AGAIN_S)
-
-    async def _put_aside_after(self, event: LotRecalled, uris: Iterable[str]) -> None:
-        if put_aside := await self.put_aside(uris):
-            log.warning(
-                "%d packs made from the recalled lot %s of %s are in quarantine: recall them too, or clear them",
-                put_aside,
-                event.lot,
-                event.gtin,
-            )
-
-    async def put_aside(self, uris: Iterable[str]) -> int:
-        """Put packs, and all packs of lots, into quarantine if this member made them and they are in use.
-
-        Raises:
-            TradeError: a call is refused, or is in no block in time.
-        """
-        made, put_aside, calls = list(dict.fromkeys(self._packs_of(uris))), 0, list[Submission]()
-        for first in range(0, len(made), PACKS_TOGETHER_MAX):
-            packs = [pack for pack in made[first : first + PACKS_TOGETHER_MAX] if await self._is_in_use(pack)]
-            if packs:
-                calls += await self._trade.counter.put_aside(packs, "suspect")
-                put_aside += len(packs)
-        for done in calls:
-            await self._trade.settlement.wait_for(done.transaction)
-        return put_aside
-
-    async def _recall_dispensed(self, event: LotRecalled, uris: Iterable[str]) -> None:
-        lots: dict[Lot, list[Pack]] = defaultdict(list)
-        for pack in await trio.to_thread.run_sync(self._dispensed, uris):
-            lots[pack.gtin, self._conditions.lot_of(pack).lot].append(pack)
-        for (gtin, lot), packs in lots.items():
-            await self._trade.counter.recall(gtin, lot, packs, cast(Level, event.level))
-            log.warning(
-                "%d dispensed packs of lot %s of %s came from recalled ones, and are recalled", len(packs), lot, gtin
-            )
-
-    def _dispensed(self, uris: Iterable[str]) -> list[Pack]:
-        """Return those packs of this member that were dispensed, and are not recalled yet."""
-        return [
-            pack
-            for pack in dict.fromkeys(self._packs_of(uris))
-            if self._origin.is_maker(pack.gtin)
-            and self._origin.is_known([pack])
-            and self._conditions.is_dispensed(pack)
-            and not self._conditions.are_recalled([pack], [])
-        ]
-
-    async def connect_lots(self, event: TransformationEvent) -> None:
-        """Tell the ledger which lots this member's transformation has made from which, if its protocol supports that.
-
-        If the ledger refuses, the event still counts, and ``on_recall`` still stops the packs.
-        """
-        if not self._trade.lots.is_supported:
-            return
-        used = await trio.to_thread.run_sync(self._lots_of, event.input_epc_list)
-        used += [(each["01"], each["10"]) for each in lots_in(event.input_quantity_list)]
-        made = await trio.to_thread.run_sync(self._lots_of, event.output_epc_list)
-        made += [lot for lot in counts_in(event.output_quantity_list) if LOTS.get(self._ledger.state, lot_id(*lot))]
-        for lot in dict.fromkeys(made):
-            if self._origin.is_maker(lot[0]):
-                try:
-                    for done in await self._trade.lots.derive(lot, self._trade.lots.new_sources(lot, used)):
-                        await self._trade.settlement.wait_for(done.transaction)
-                except TradeError as error:
-                    log.error("the ledger does not know what lot %s of %s was made from: %s", lot[1], lot[0], error)
-
-    def _lots_of(self, uris: Iterable[str]) -> list[Lot]:
-        packs = (pack for pack in named(uris).packs if self._origin.is_known([pack]))
-        return sorted({(pack.gtin, self._conditions.lot_of(pack).lot) for pack in packs})
-
-    async def _made_from(self, event: LotRecalled) -> Sequence[str]:
-        """Return the URIs of packs and lots that were made from recalled ones, directly or in several steps."""
-        recalled = _lot_uri(event.gtin, event.lot) if event.series is None else None
-        made: dict[str, None] = {}
-        for used, new in await self._transformations(event.gtin):
-            if recalled in used or any(self._is_recalled(pack, event.lot) for pack in named(used).packs):
-                made |= dict.fromkeys(new)
-        latest = list(made)
-        while latest:
-            sources = set(latest)
-            if recalled:  # Later events may name only the lot of the packs that were made, not their serial numbers.
-                sources |= {uri for uri in map(self._lot_around, latest) if uri}
-            products = {(identifiers(uri) or {}).get("01") for uri in latest} - {None}
-            latest = []
-            for gtin in products:
-                for used, new in await self._transformations(str(gtin)):
-                    if any(uri in sources or self._lot_around(uri) in made for uri in used):
-                        latest += [uri for uri in new if uri not in made]
-                        made |= dict.fromkeys(new)
-        return list(made)
-
-    async def _transformations(self, gtin: str) -> list[tuple[list[str], list[str]]]:
-        return await trio.to_thread.run_sync(self._store.transformations, gtin)
-
-    def _lot_around(self, uri: str) -> str | None:
-        """Return the URI of a pack's lot; None if the URI is not that of a pack on the ledger."""
-        for pack in named([uri]).packs:
-            try:
-                return _lot_uri(pack.gtin, self._conditions.lot_of(pack).lot)
-            except TradeError:
-                return None
-        return None
-
-    def _packs_of(self, uris: Iterable[str]) -> Iterator[Pack]:
-        """Yield the named packs, and all packs of the named lots."""
-        for uri in uris:
-            elements = identifiers(uri) or {}
-            if "01" in elements and "10" in elements and "21" not in elements:
-                lot = lot_id(elements["01"], elements["10"])
-                for series in self._trade.serials.series():
-                    entry = SERIES.get(self._ledger.state, series)
-                    if entry is not None and entry.lot == lot:
-                        yield from (Pack(elements["01"], serial) for serial in self._trade.serials.serials_of(series))
-            yield from named([uri]).packs
-
-    def _is_recalled(self, pack: Pack, lot: str) -> bool:
-        """Tell whether a pack of this lot is recalled now. An earlier recall may have been cleared since."""
-        try:
-            return self._conditions.are_recalled([pack._replace(lot=lot)], [])
-        except TradeError:
-            return False  # The ledger does not have it in this lot.
-
-    async def _is_in_use(self, pack: Pack) -> bool:
-        if not self._origin.is_maker(pack.gtin):
-            return False
-        shown = await self._trade.verification.judge(pack, with_proof=False)
-        return shown.verdict == "genuine"
-
-
-def _lot_uri(gtin: str, lot: str) -> str:
-    return canonical_uri(digital_link({"01": gtin, "10": lot}))

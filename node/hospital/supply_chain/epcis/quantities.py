@@ -1,6 +1,6 @@
-"""Carries out what events say about goods without serial numbers, which they name by lot (LGTIN) and quantity.
+"""Executes what events say about goods without serial numbers, which they name by lot (LGTIN) and quantity.
 
-Such packs are all alike, so the ledger cannot show that an event was already carried out. Only the event's hash can.
+Such packs are all alike, so the ledger cannot show that an event was already executed. Only the event's hash can.
 """
 
 from collections import Counter
@@ -46,10 +46,10 @@ def counts_in(quantities: Iterable[Quantity]) -> Counts:
 
 
 class Quantities:
-    """Tells whose act an event about quantities is, and chooses the packs for it."""
+    """Tells which member performed an event about quantities, and chooses the packs for it."""
 
     def __init__(self, trade: SupplyChain, ledger: Ledger) -> None:
-        """Submit calls through ``trade``."""
+        """Submit transactions through ``trade``."""
         self._trade = trade
         self._ledger = ledger
         self._origin = Origin(trade, ledger)
@@ -113,7 +113,7 @@ class Quantities:
 
         Raises:
             TradeError: the ledger would refuse one of the lots. Then none is commissioned.
-            UnprovenError: another member has to commission them, or the event has no expiry.
+            UnconfirmedEventError: another member has to commission them, or the event has no expiry.
         """
         new: list[tuple[str, str, int, list[str]]] = []
         for (gtin, lot), count in counts.items():
@@ -123,7 +123,7 @@ class Quantities:
                     raise UnprovenError("partner")
                 continue
             if count > SERIES_UNITS_MAX:
-                detail = f"one event makes at most {SERIES_UNITS_MAX} packs of a lot"
+                detail = f"one event can commission at most {SERIES_UNITS_MAX} packs of a lot"
                 raise TradeError("product.too_large", detail, "quantityList")
             expiry_s = last_second(expiry) if isinstance(expiry, str) else entry and entry.expiry_s
             if not expiry_s:
@@ -137,7 +137,7 @@ class Quantities:
         """Receive packs, or cancel their shipment.
 
         Raises:
-            TradeError: too few loose packs are on their way. Then nothing changes.
+            TradeError: too few loose packs are in transit. Then nothing changes.
         """
         is_arriving = step_of(event) in RECEIVING
         shares, missing = self._shares(event, counts, is_arriving=is_arriving)
@@ -147,7 +147,7 @@ class Quantities:
                 shares, missing = self._shares(event, counts, is_arriving=is_arriving)
         for (_, lot), count in missing.items():
             detail = f"{count} of these packs of lot {lot} are not on their way"
-            detail += ": their shipment may be answered already, or they are in a container, which needs its SSCC"
+            detail += ": their shipment may be received or refused already, or they are in a container: name its SSCC"
             raise TradeError("product.not_receiver" if is_arriving else "product.not_holder", detail, "quantityList")
         answers, done = self._trade.answers, list[Submission]()
         for shipment, share in shares.items():

@@ -143,7 +143,7 @@ class EventStore:
         self._reading.close()
 
     def adopt(self, path: Path) -> None:
-        """Add the events in a predecessor's file that are not here yet. They get numbers after those that are."""
+        """Add the events in a predecessor's file that are not here yet. They get the next row ids."""
         with self._lock, _SCHEMA.attached(self._file, path):
             (last,) = self._file.execute("SELECT coalesce(max(number), 0) FROM main.events").fetchone()
             for table in ("events", "things", "observations"):
@@ -162,7 +162,7 @@ class EventStore:
             self._add_plain_ids()
 
     def _add_plain_ids(self) -> None:
-        """Note the ``plain_id`` of each event that was added since the last call, also by an earlier release."""
+        """Record the ``normalised_event_id`` of each event added since the last call, also by an earlier release."""
         ((done,),) = self._file.execute("SELECT coalesce(max(number), 0) FROM main.plain_ids_until")
         last = done
         query = "SELECT number, id, context, content FROM main.events WHERE number > ? ORDER BY number"
@@ -227,7 +227,7 @@ class EventStore:
         return {(each.id, each.is_wrong): each for each in map(_captured, rows)}
 
     def select(self, condition: str, values: Sequence[Any], order: str, limit: int) -> list[CapturedEvent]:
-        """Return events by an SQL condition, such as that of a ``Query``. Values are always passed separately."""
+        """Return events by an SQL condition, such as that of an ``EventQuery``. Values are always passed separately."""
         # SQLite answers the inner statement from an index alone.
         found = f"SELECT number FROM events WHERE {condition} ORDER BY {order} LIMIT ?"  # noqa: S608
         rows = self._read(f"{_SELECT} FROM ({found}) JOIN events USING (number) ORDER BY {order}", *values, limit)
@@ -320,7 +320,7 @@ class EventStore:
         return {number: msgspec.json.decode(content, type=_Transformation) for number, content in rows}
 
     def newest(self) -> int:
-        """Return the number of the event that was captured last."""
+        """Return the row id of the event that was captured last."""
         ((number,),) = self._read("SELECT coalesce(max(number), 0) FROM events")
         return int(number)
 
@@ -437,7 +437,7 @@ class Query(NamedTuple):
     def next_token(self, last: CapturedEvent, newest: int) -> str:
         """Return the token for the page after the one that ends with ``last``.
 
-        Later pages leave out events captured since the first page: those with a number above ``newest``.
+        Later pages leave out events captured since the first page: those with a row id above ``newest``.
         """
         time_ms = last.event_ms if self.order.startswith("event_ms") else last.record_ms
         return f"{time_ms}-{last.number}-{newest}"
@@ -472,7 +472,7 @@ def read_query(parameters: Iterable[tuple[str, str]], mentions: Mentions = lambd
     if paging["nextPageToken"]:
         token = _TOKEN.fullmatch(paging["nextPageToken"])
         if token is None:
-            raise QueryError("nextPageToken: is not from an answer of this node")
+            raise QueryError("nextPageToken: was not issued by this node")
         time_ms, number, newest = map(int, token.groups())
         conditions.append(f"({column}, number) {'>' if direction == 'ASC' else '<'} (?, ?) AND number <= ?")
         values += [time_ms, number, newest]
@@ -495,7 +495,7 @@ def _condition(name: str, wanted: Sequence[str], mentions: Mentions) -> tuple[st
     if name not in _COLUMNS:
         alike = get_close_matches(name, [*_COLUMNS, *(f"MATCH_{role}" for role in _ROLES), "GE_eventTime"], n=1)
         hint = f"perhaps {alike[0]}" if alike else "see docs/spec/gs1.md"
-        raise ValueError(f"no parameter of these queries; {hint}")
+        raise ValueError(f"unknown query parameter; {hint}")
     column, read = _COLUMNS[name]
     return f"{column} IN ({_marks(wanted)})", [read(value) for value in wanted]
 
@@ -527,7 +527,7 @@ def _marks(values: Sequence[str]) -> str:
 def _known(known: frozenset[str]) -> Callable[[str], str]:
     def read(value: str) -> str:
         if value not in known:
-            raise ValueError(f"takes {', '.join(sorted(known))}")
+            raise ValueError(f"must be one of {', '.join(sorted(known))}")
         return value
 
     return read
@@ -549,14 +549,14 @@ _COLUMNS: Mapping[str, tuple[str, Callable[[str], str]]] = {
 
 def _one_of(known: Mapping[str, str], name: str, paging: Mapping[str, str]) -> str:
     if paging[name] not in known:
-        raise QueryError(f"{name}: takes {' or '.join(known)}")
+        raise QueryError(f"{name}: must be {' or '.join(known)}")
     return known[paging[name]]
 
 
 def _page_size(text: str) -> int:
     """Return the number of events on a page. A number above the maximum counts as the maximum."""
     if not (text.isascii() and text.isdigit()) or not int(text[:15]):
-        raise QueryError("perPage: takes a number from 1")
+        raise QueryError("perPage: must be a positive integer")
     return min(int(text[:15]), EVENTS_PER_PAGE_MAX)
 
 
@@ -565,11 +565,11 @@ def _time(text: str) -> int:
     if unquoted := _UNQUOTED_PLUS.fullmatch(text):
         text = "+".join(unquoted.groups())
     if instant(text).tzinfo is None:
-        raise ValueError("takes a time with its zone, such as 2026-12-17T10:00:00Z")
+        raise ValueError("must be a time with its zone, such as 2026-12-17T10:00:00Z")
     return milliseconds(text)
 
 
 def _is_true(text: str) -> bool:
     if text not in ("true", "false", ""):  # EPCIS 1.2 sends this parameter without a value.
-        raise ValueError("takes true or false")
+        raise ValueError("must be true or false")
     return text != "false"
