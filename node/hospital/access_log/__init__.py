@@ -1,22 +1,29 @@
-"""A hospital's own access log: lines that stay at the hospital, and their hourly seals (docs/spec/access-log.md).
+"""A hospital's access log: entries stay at the hospital, and hourly Merkle checkpoints go on the ledger.
+
+See docs/spec/access-log.md. In stored and public names, ``line`` is an entry, ``seal`` a checkpoint, and ``look`` an
+access event.
 
 | file | job |
 |---|---|
-| ``lines`` | defines a line, and how lines are hashed, proved and listed |
-| ``formats`` | reads the files that a hospital's systems export: events, and the officer's tables |
+| ``entries`` | defines an entry, and how entries are hashed, proved and listed |
+| ``formats`` | reads the files that a hospital's systems export: events, and the privacy officer's tables |
 | ``audit_events`` | reads one FHIR AuditEvent or ATNA message |
-| ``intake`` | turns events into lines |
-| ``files`` | opens the SQLite files, and converts those of release 0.5.0 |
+| ``ingest`` | turns events into entries |
+| ``databases`` | opens the SQLite files, and migrates those of release 0.5.0 |
 | ``cipher`` | encrypts their texts |
 | ``patients`` | keeps the patients' ids and secrets in the custody store |
-| ``store`` | keeps the lines and the officer's tables in SQLite |
-| ``deliveries`` | knows the imported files and the delivered days, and marks lines as mistaken |
+| ``store`` | keeps the entries and the officer's tables in SQLite |
+| ``deliveries`` | tracks the imported files and the days that they cover, and marks entries as mistaken |
 | ``expiry`` | deletes old months |
-| ``seals`` | puts the roots of the lines on the ledger, and shows patients their lines with proofs |
-| ``officer`` | answers the privacy officer's questions, and signs their reviews |
-| ``officer_rules`` | decides which accesses are unusual, and has the messages that the officer's commands send |
-| ``cases`` | groups the looks of a period into cases, by comparing them with peers and with chance |
-| ``case_lists`` | keeps the newest lists of cases in memory |
-| ``days`` | knows the hospital's local days |
-| ``login_journal`` | seals and reads who has logged in, and who had a call signed for an office |
+| ``checkpoints`` | builds checkpoints and proofs, and puts the checkpoints on the ledger |
+| ``verification`` | verifies the whole log against its checkpoints |
+| ``patient_queries`` | serves a patient's entries and proofs, from this member and from others |
+| ``summary`` | summarises a patient's accesses by person |
+| ``notices`` | tells patients of misfiled records, and of charts that may be theirs |
+| ``officer`` | runs the privacy officer's queries, and signs their reviews |
+| ``anomaly_rules`` | decides which accesses are unusual, and defines the officer's requests |
+| ``cases`` | groups a period's accesses into privacy cases, by comparing them with peers and with chance |
+| ``case_lists`` | caches the newest lists of privacy cases |
+| ``days`` | computes the hospital's local days |
+| ``login_journal`` | encrypts and reads who has logged in, and who had a transaction signed in a staff role |
 """

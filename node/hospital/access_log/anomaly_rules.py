@@ -35,7 +35,7 @@ class Account(msgspec.Struct, frozen=True):
 
 
 class Employee(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A member of staff. ``id`` is that in the log, and ``patient`` their own number as a patient."""
+    """A member of staff. ``id`` is that in the log, and ``patient`` their own MRN as a patient."""
 
     id: Text
     person: Demographics
@@ -44,7 +44,7 @@ class Employee(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ListedPatient(msgspec.Struct, frozen=True, array_like=True):
-    """A row of the hospital's table of patients."""
+    """A row of the hospital's table of patients. ``number`` is the MRN."""
 
     number: Text
     person: Demographics
@@ -70,10 +70,10 @@ class Tables(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Scope(msgspec.Struct, frozen=True):
-    """Which lines a list of unusual accesses covers: those of a period, or all that came after a seal.
+    """Which entries a list of unusual accesses covers: those of a period, or all that came after a checkpoint.
 
     Attributes:
-        seal: the newest seal when the list was made; None if there is none.
+        seal: the newest checkpoint when the list was made; None if there is none.
         is_pending: the list begins where the last review of such a list ended.
     """
 
@@ -84,12 +84,12 @@ class Scope(msgspec.Struct, frozen=True):
     is_pending: bool = False
 
 
-# --- Unusual accesses: who looked is compared with the patient --------------------------------------------------------
+# --- Unusual accesses: the user is compared with the patient ----------------------------------------------------------
 
 
 DAY_MS = 86_400_000
 BEFORE_MS, AFTER_MS = 7 * DAY_MS, 30 * DAY_MS
-"""A treatment also explains looks that prepare it, and those for the letter and the bill."""
+"""A treatment also explains accesses that prepare it, and those for the letter and the bill."""
 POINTS = {"oneself": 8, "address": 6, "surname": 3, "street": 3, "colleague": 3, "no-treatment": 1}
 
 _ABBREVIATIONS = (
@@ -131,7 +131,7 @@ class Place(NamedTuple):
 
 
 class Traits(NamedTuple):
-    """What is compared of a person. Unknown parts are empty."""
+    """The normalised demographics by which staff and patients are compared. Unknown fields are empty."""
 
     family: frozenset[str] = frozenset()
     given: frozenset[str] = frozenset()
@@ -149,7 +149,7 @@ class Traits(NamedTuple):
 
 
 class Staffer(NamedTuple):
-    """Somebody who has looked. ``is_listed`` is false if only the log knows them."""
+    """A user who has accessed patient data. ``is_listed`` is false if only the log knows them."""
 
     id: str
     traits: Traits
@@ -159,7 +159,7 @@ class Staffer(NamedTuple):
 
 
 class Treatment(NamedTuple):
-    """An encounter of one patient. ``department`` and ``who`` are in their plain form."""
+    """An encounter of one patient. ``department`` and ``who`` are normalised."""
 
     start_ms: int
     end_ms: int | None
@@ -208,7 +208,7 @@ def _name_words(given: str, family: str, former: tuple[str, ...]) -> tuple[froze
 
 
 def traits_in(person: Demographics) -> Traits:
-    """Return what is compared of a person."""
+    """Return a person's normalised names, birth date and address."""
     return Traits(*_name_words(person.given, person.family, person.former), person.birth_date, place_of(person.address))
 
 
@@ -256,7 +256,7 @@ class Directory:
         return next(by_number, None) or next((each for each in same_day if patient.is_same_person(each.traits)), None)
 
     def title(self, department: str) -> str:
-        """Return a department as the table of staff writes it, given its plain form."""
+        """Return a department as the table of staff writes it, given its normalised form."""
         return self._titles.get(department, department)
 
     def group(self, account: Account) -> str:

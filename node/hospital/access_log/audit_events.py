@@ -55,7 +55,7 @@ def _stated_act(general: str, specific: Iterable[str]) -> str:
 
 
 # --- FHIR AuditEvent --------------------------------------------------------------------------------------------------
-# Events may follow IHE's Basic Audit Log Patterns (BALP). Only the elements that a line needs are checked, because an
+# Events may follow IHE's Basic Audit Log Patterns (BALP). Only the elements that an entry needs are checked, because an
 # access must not be lost for a flaw elsewhere in its event.
 
 
@@ -195,7 +195,7 @@ def _agent(resource: Any) -> tuple[Any, str, str, str]:
     for agent in _all(resource, "agent"):
         named = _first(agent, "who") or _of_stu3(agent, "userId")
         who, is_requestor = _resolved(named, resource), _text(agent, "requestor") == "true"
-        # A PractitionerRole is a post. The line names the person who holds it.
+        # A PractitionerRole is a post. The entry names the person who holds it.
         who = _resolved(_first(who, "practitioner"), resource) or who
         reference = _text(named, "reference")
         name = _text(agent, "name") or _text(named, "display") or _text(who, "display") or _name(_first(who, "name"))
@@ -208,7 +208,7 @@ def _agent(resource: Any) -> tuple[Any, str, str, str]:
             rank = (is_person, is_requestor, bool(stated), who != observer, -len(found))
             found.append((rank, agent, known, name))
     if not found:
-        raise EventError("AuditEvent.agent", "no agent says who has accessed the data")
+        raise EventError("AuditEvent.agent", "no agent identifies the user")
     (is_human, *_), agent, known, name = max(found, key=lambda each: each[0])
     role = _first(agent, "role")
     shown = _text(role, "text") or _text(role, "coding", "display") or _text(role, "coding", "code")
@@ -302,7 +302,7 @@ def _user(message: Element, user_objects: list[Element]) -> tuple[str, str, str]
         return login, user_objects[0].findtext("ParticipantObjectName") or login, ""
     if programs := asking or participants:
         return programs[0].get("UserID", ""), programs[0].get("UserName", ""), PROGRAM
-    raise EventError("ActiveParticipant.UserID", "no participant says who has accessed the data")
+    raise EventError("ActiveParticipant.UserID", "no participant identifies the user")
 
 
 def _is_person(participant: Element) -> bool:

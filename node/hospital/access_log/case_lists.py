@@ -1,4 +1,4 @@
-"""Keeps the newest lists of cases in memory, so that a verdict need not wait until the log is read again."""
+"""Caches the newest lists of privacy cases, so that a verdict need not wait until the log is read again."""
 
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from node.hospital.access_log.cases import Service
 from node.hospital.access_log.officer import Inquiry, OpenCase, Tally
 
 FRESH_MS = 10 * 60_000
-"""The looks of offices change no counter, because each list adds some. They appear in a list after this time."""
+"""Accesses in staff roles change no counter, because each list adds some. They appear in a list after this time."""
 _LISTS_KEPT = 4
 
 
@@ -28,7 +28,7 @@ class CaseList:
 
 
 class CaseLists:
-    """The lists of one member. None is used again after a patient was forgotten, or a line was marked or deleted."""
+    """One member's cached lists. Forgetting a patient, or marking or deleting an entry, invalidates them all."""
 
     def __init__(self, inquiry: Inquiry, wall_ms: Callable[[], int]) -> None:
         """Get new lists from ``inquiry``."""
@@ -38,7 +38,7 @@ class CaseLists:
         self._lock = Lock()
 
     def current(self, question: Hashable, scope: Scope) -> CaseList:
-        """Return the list for a question. It may be a recent one with its own scope, if nothing has arrived since."""
+        """Return the list for a query. It may be a recent one with its own scope, if nothing has arrived since."""
 
         def fits(each: CaseList) -> bool:
             is_recent = 0 <= self._wall_ms() - each.time_ms < FRESH_MS
@@ -47,7 +47,7 @@ class CaseLists:
         return self._find(fits) or self._make(question, scope)
 
     def seen(self, scope: Scope) -> CaseList:
-        """Return the list of a scope that an officer has seen. It may lack the lines that have arrived since."""
+        """Return the list of a scope that an officer has seen. It may lack the entries that have arrived since."""
         return self._find(lambda each: each.scope == scope) or self._make(None, scope)
 
     def _find(self, fits: Callable[[CaseList], bool]) -> CaseList | None:

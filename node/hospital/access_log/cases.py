@@ -1,7 +1,9 @@
-"""Groups the looks of a period into a few cases for the privacy officer. All functions are pure.
+"""Groups the accesses of a period into a few cases for the privacy officer. All functions are pure.
 
-Nothing is unusual by itself. A look is compared with those of the person's peers, and a shared name or street with how
-many patients have it. A case needs looks that chance and the department's habits do not explain.
+An access here is all that one user did with one patient's data on one day; fields call it a ``look``.
+
+Nothing is unusual by itself. An access is compared with those of the person's peers, and a shared name or street with
+how many patients have it. A case needs accesses that chance and the department's habits do not explain.
 """
 
 from collections import Counter, defaultdict
@@ -16,16 +18,16 @@ from typing import Literal, NamedTuple
 from node.hospital.access_log.anomaly_rules import Staffer, Traits
 
 BY_CHANCE_MAX = 25
-"""A look is listed if, at its rarity, at most this many of a day's looks would be like it by chance."""
+"""An access is listed if, at its rarity, at most this many of a day's accesses would be like it by chance."""
 PEERS_MIN = 5
 """Fewer active people than this are compared with a wider circle."""
 SERVICE_PEOPLE_MIN, SERVICE_PATIENTS_MIN = 3, 10
 _SPREADS = 6
 _SPREAD_MIN = 0.7
 _CLEAR = 1.5
-"""The weight of the first case that has about 1.5 times the highest ordinary number."""
+"""The weight of the first case that has about 1.5 times the highest ordinary count."""
 _NIGHT_SHIFT_SHARE = 0.1
-"""A department with this share of its looks at night has a night shift."""
+"""A department with this share of its accesses at night has a night shift."""
 _RARE_SHARE = 0.01
 _ALWAYS = {"oneself": 4.0, "address": 2.0, "team": 1.0}
 """These reasons make a case however common they are, and add this much to its weight."""
@@ -36,7 +38,7 @@ _Job = tuple[str, str]
 
 
 class Tie(IntEnum):
-    """What connects somebody's work with a patient at the time of a look."""
+    """The care relationship between a user and a patient at the time of an access."""
 
     UNKNOWN = 0
     TREATS = 1
@@ -47,14 +49,14 @@ class Tie(IntEnum):
 
 @dataclass(slots=True, kw_only=True)
 class Contact:
-    """What is compared of one look.
+    """The features by which one access is rated.
 
     Attributes:
         group: the person's peers: their departments, or else their role or source.
         role: the role that the log states, if any.
         patient, traits: the patient's id, and what is known of them.
         kinship: what both have in common, as keys of ``POINTS``; also ``team`` for a colleague of the own department.
-        accesses: how many lines the look has.
+        accesses: how many entries the access has.
         is_unlisted: the table of staff should have this person, and does not.
     """
 
@@ -72,9 +74,9 @@ class Contact:
 
 
 class Case(NamedTuple):
-    """Looks that belong together. ``looks`` has their reasons by their place among the contacts.
+    """Accesses that belong together. ``looks`` has their reasons by their place among the contacts.
 
-    A case about a number has as ``size`` that of its people or patients, and the median of the others as ``usual``.
+    In a case about volume, ``size`` counts its people or patients, and ``usual`` is the median of the others.
     """
 
     kind: Kind
@@ -85,7 +87,7 @@ class Case(NamedTuple):
 
 
 class Service(NamedTuple):
-    """A department that mostly looks at patients of other departments, and how many of its looks that explains."""
+    """A department that mostly serves patients of other departments, and how many of its accesses that explains."""
 
     group: str
     people: int
@@ -105,15 +107,15 @@ class _Norm(NamedTuple):
 
 
 def find_cases(contacts: Sequence[Contact]) -> Caseload:
-    """Return the cases among all looks of a period. A look is in one case at most."""
+    """Return the cases among all accesses of a period. An access is in one case at most."""
     usual_ties = _usual_ties(contacts)
     strangers = {at for at, each in enumerate(contacts) if each.tie > usual_ties[each.group]}
     untreated = {at for at, each in enumerate(contacts) if each.tie != Tie.TREATS}
     hunts = _outliers(contacts, "many-patients", [(strangers, {}), (range(len(contacts)), {})], frozenset())
-    # Somebody who barely stands out may do so because of one famous patient, so their looks still count there.
+    # Somebody who barely stands out may do so because of one famous patient, so their accesses still count there.
     clear, slight = ([each for each in hunts if (each.weight >= _CLEAR) == is_clear] for is_clear in (True, False))
     crowds = _outliers(contacts, "many-people", [(strangers, {}), (untreated, _need_of_care(contacts))], _places(clear))
-    # Their looks must not count as habits, or a busy snooper would excuse the whole ward.
+    # Their accesses must not count as habits, or a busy snooper would excuse the whole ward.
     in_numbers = _places([*hunts, *crowds])
     chances = _Chances(contacts, strangers, in_numbers)
     grouped = defaultdict[tuple[Kind, str], dict[int, tuple[float, tuple[str, ...]]]](dict)
@@ -138,7 +140,7 @@ def find_cases(contacts: Sequence[Contact]) -> Caseload:
 
 
 def _weight(looks: Collection[tuple[float, tuple[str, ...]]]) -> float:
-    """Return the weight of some rated looks. Those without a task add up; a treatment needs several looks anyway."""
+    """Return the weight of rated accesses. Those without a task add up; a treatment needs several anyway."""
     without_task = sum(not {"no-treatment", "unlisted"}.isdisjoint(why) for _, why in looks)
     return max(weight for weight, _ in looks) + log10(max(1, without_task))
 
@@ -155,7 +157,7 @@ def _places(cases: Iterable[Case]) -> frozenset[int]:
 
 
 def _usual_ties(contacts: Sequence[Contact]) -> dict[str, Tie]:
-    """Return each group's usual tie. Each person has one vote, so that nobody can make their own looks usual."""
+    """Return each group's usual care relationship. Each person has one vote, so nobody sets the norm alone."""
     ties, patients = defaultdict[str, dict[str, list[Tie]]](dict), defaultdict[str, set[str]](set)
     for each in contacts:
         ties[each.group].setdefault(each.staffer.id, []).append(each.tie)
@@ -163,7 +165,7 @@ def _usual_ties(contacts: Sequence[Contact]) -> dict[str, Tie]:
     usual = dict.fromkeys(ties, Tie.TREATS)
     for group, people in ties.items():
         if len(people) >= SERVICE_PEOPLE_MIN and len(patients[group]) >= SERVICE_PATIENTS_MIN:
-            # Somebody with a single look has no habit yet.
+            # Somebody with a single access has no habit yet.
             habits = [median_low(own) for own in people.values() if len(own) > 1]
             usual[group] = max(Tie.TREATS, median_low(habits)) if len(habits) >= SERVICE_PEOPLE_MIN else Tie.TREATS
     return usual
@@ -211,8 +213,8 @@ def _outliers(
 ) -> list[Case]:
     """Return the people with far more patients than their peers, or the patients with far more people than others.
 
-    Each choice of looks is counted by itself, with factors for those who may have more. The first that stands out makes
-    the case.
+    Each choice of accesses is counted by itself, with factors for those who may have more. The first that stands out
+    makes the case.
     """
     by_person, cases = kind == "many-patients", dict[str, Case]()
     jobs = {c.staffer.id: (c.group, c.role) for c in contacts} if by_person else {c.patient: ("", "") for c in contacts}
@@ -233,7 +235,7 @@ def _outliers(
 
 
 class _Chances:
-    """How likely it is that an innocent look has some reasons."""
+    """How likely it is that an innocent access has some reasons."""
 
     def __init__(self, contacts: Sequence[Contact], strangers: Collection[int], without: Collection[int]) -> None:
         patients = {each.patient: each.traits for each in contacts}
@@ -256,7 +258,7 @@ class _Chances:
                 self._habits[f"person {person}", habit] += count
 
     def rate(self, contact: Contact, *, is_stranger: bool) -> tuple[float, tuple[str, ...]] | None:
-        """Return the weight of a look and its reasons; None if chance explains it."""
+        """Return the weight of an access and its reasons; None if chance explains it."""
         long = self._of_peers(contact, f"length {_length(contact)}") if contact.tie > Tie.TREATS else 1
         # Somebody must work for a colleague. That is only odd in the own department, without a task, or at length.
         chances = {each: self._of_kinship(contact, each) for each in contact.kinship}
@@ -278,7 +280,7 @@ class _Chances:
         return (weight, tuple(chances)) if chances and weight >= 0 else None
 
     def _of_peers(self, contact: Contact, habit: str) -> float:
-        """Return the share of the peers' looks that have a habit. Without any, it is a half."""
+        """Return the share of the peers' accesses that have a habit. Without any, it is a half."""
         group, person, habits = f"group {contact.group}", f"person {contact.staffer.id}", self._habits
         alike, every = (max(0, habits[group, each] - habits[person, each]) for each in (habit, "any"))
         return (alike + 1) / (every + 2)
@@ -292,7 +294,7 @@ class _Chances:
 
 
 def _length(contact: Contact) -> int:
-    """Return a class for the number of a look's lines. Each class has twice as many as the one before."""
+    """Return a class for the number of an access's entries. Each class has twice as many as the one before."""
     return contact.accesses.bit_length()
 
 

@@ -1,46 +1,33 @@
-"""Seals a hospital's own log on the ledger each hour, and shows patients their lines with proofs against these seals.
+"""Builds the access log's hourly Merkle checkpoints and their proofs, and puts the checkpoints on the ledger.
 
-``OwnLog`` is the whole log: it adds seals and proofs to the ``OfficerStore`` of ``store``, and blocks on the disk.
-``Sealer`` puts the seals on the ledger, ``Inspection`` checks all lines against them, and ``PatientLogs`` gets a
-patient's lines and proofs from any member.
+``AccessLog`` is the whole log: it adds checkpoints and proofs to the stores, and blocks on the disk.
+``CheckpointWorker`` submits the checkpoints. Stored and public names use ``seal`` for a checkpoint.
 """
 
 import logging
 import sqlite3
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import closing
+from collections import defaultdict
+from collections.abc import Callable, Collection, Sequence
 from functools import cached_property, partial
 from hashlib import sha256
-from itertools import groupby
-from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
-import msgspec
 from typing_extensions import override
 
-from caretrace.answers.access_log import SourceDays
-from caretrace.keys.did import DidError, encode_did, is_did, parse_did
+from caretrace.keys.did import encode_did
 from caretrace.merkle.state_tree import StateTree, bucket_index
-from caretrace.protocol.codec import DecodeError, Uint, encode
+from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.own_log import LogSealed, SealLog, seal_id
 from caretrace.protocol.receipt import StateEntry, StateProof
-from caretrace.protocol.signatures import SignatureError, verify_signature
-from node.hospital.access_log.cipher import LogCipher
-from node.hospital.access_log.databases import MONTH_SCHEMA
-from node.hospital.access_log.days import Zone
 from node.hospital.access_log.deliveries import DeliveryStore
 from node.hospital.access_log.entries import (
     HOUR_DEPTH,
     NEWEST_DEPTH,
     OFFICES_SOURCE,
     OWN_SOURCE,
-    PROGRAM,
     Closing,
     Line,
     LineProof,
-    LogMismatchError,
     LogPage,
     Mask,
     Seal,
@@ -52,148 +39,25 @@ from node.hospital.access_log.entries import (
     line_id,
     newest_key,
     newest_value,
-    pass_message,
     prove_line,
     repeated_read,
 )
-from node.hospital.access_log.store import END_MS, LogError, StoredLine
+from node.hospital.access_log.store import LogError
+from node.hospital.access_log.verification import Inspection, LogReport, LogState
 from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import PeerUnreachableError, why_refused
-from node.hospital.member.peer_service import RAW, Codec, PeerService
+from node.hospital.member.custodian import why_refused
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJob
-from node.hospital.people.patient_index import PatientNumbers
 from node.hospital.records.access import RepeatedRead
-from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import MEMBERS, PEOPLE
+from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.log_checkpoints import PAUSE_MS, SEALS, SealEntry
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.signers import reads_as_patient
 from storage.database import HistoryError
 
 log = logging.getLogger("caretrace.own_log")
 
 
-# --- Checking the whole log -------------------------------------------------------------------------------------------
-
-
-_ALL_LINES = (
-    "SELECT patient, seal, time_ms, id, name, act, what, purpose, outcome, source FROM lines "
-    "CROSS JOIN staff ON number = who WHERE seal BETWEEN ? AND ? ORDER BY patient, time_ms, place"
-)
-_SEALS = "SELECT number, hour_root, newest_root, receipt FROM seals WHERE number BETWEEN ? AND ?"
-_ENTRY = "SELECT value_hash, link FROM entries WHERE seal = ? AND key_hash = ?"
-_ROWS_PER_TURN = 1000
-
-
-class LogState(NamedTuple):
-    """What the patients' file says at the start of a check. ``seals`` are those that the months should have."""
-
-    months: Sequence[Path]
-    seals: range
-    lost: Sequence[tuple[int, int]]
-    newest: dict[int, int | None]
-    mask_of: Callable[[int], Mask | None]
-    cipher: LogCipher
-
-
-class LogReport(NamedTuple):
-    """The result of a check.
-
-    Attributes:
-        lines: the number of lines that match their seals.
-        forgotten: the number of lines that cannot be checked, because the log no longer knows their patients.
-        changed: for each seal that does not match, the first reason.
-    """
-
-    seals: int
-    lines: int
-    forgotten: int
-    lost: Sequence[tuple[int, int]]
-    changed: dict[int, str]
-
-
-class Inspection:
-    """One check. It has connections of its own, so that the log can take lines meanwhile."""
-
-    def __init__(self, log: LogState, verify: Callable[[Seal], object], progress: Callable[[int, int], None]) -> None:
-        """``verify`` raises ``LogMismatchError`` unless the ledger has a seal. ``progress`` gets numbers of seals."""
-        self._log = log
-        self._verify = verify
-        self._progress = progress
-        self._bounds = (log.seals.start, log.seals.stop - 1)
-        self._found = set[int]()
-        self._changed: dict[int, str] = {}
-        self._lines = self._forgotten = 0
-        self._newest: dict[int, int] = {}
-        # A month's last lines are in the first seal of a later month.
-        self._carried = defaultdict[tuple[int, int], list[Line]](list)
-
-    def run(self) -> LogReport:
-        """Check every seal and every sealed line."""
-        for path in self._log.months:
-            with closing(MONTH_SCHEMA.open_read_only(path)) as file:
-                self._check_month(file)
-        for _, seal in self._carried:
-            self._changed.setdefault(seal, "the log has lines of this seal, but not the seal")
-        for seal in self._log.seals:
-            if seal not in self._found and not any(first <= seal <= last for first, last in self._log.lost):
-                self._changed.setdefault(seal, "the seal is missing")
-        for patient, seal in self._newest.items():
-            if (self._log.newest.get(patient) or 0) < seal:
-                self._changed.setdefault(seal, "a patient's lines are hidden from their list")
-        changed = dict(sorted(self._changed.items()))
-        return LogReport(len(self._found), self._lines, self._forgotten, self._log.lost, changed)
-
-    def _check_month(self, file: sqlite3.Connection) -> None:
-        seals = {row[0]: Seal(*row) for row in file.execute(_SEALS, self._bounds)}
-        compared = Counter[int]()
-        for turn, (patient, seal, lines) in enumerate(self._groups(file, seals)):
-            if turn % _ROWS_PER_TURN == 0:
-                self._progress(len(self._found), len(self._log.seals))
-            compared[seal] += self._compare(file, patient, seal, lines)
-        for number, stored in seals.items():
-            rows = file.execute(
-                "SELECT key_hash, value_hash, patient FROM entries WHERE seal = ?", (number,)
-            ).fetchall()
-            try:
-                self._verify(stored)
-            except LogMismatchError:
-                self._changed[number] = "the ledger has another root"
-            if build_tree((row[:2] for row in rows), HOUR_DEPTH).root != stored.hour_root:
-                self._changed.setdefault(number, "a patient was added or removed, or their digest was changed")
-            if sum(row[2] in self._log.newest for row in rows) > compared[number]:
-                self._changed.setdefault(number, "all lines of a patient were removed")
-            self._found.add(number)
-            self._progress(len(self._found), len(self._log.seals))
-
-    def _groups(self, file: sqlite3.Connection, seals: dict[int, Seal]) -> Iterator[tuple[int, int, list[Line]]]:
-        """Yield the lines of each patient in each of a month's seals, in the order of their leaves."""
-        for patient, rows in groupby(file.execute(_ALL_LINES, self._bounds), lambda row: row[0]):
-            numbers = set[int]()
-            for _, seal, *line in rows:
-                self._carried[patient, seal].append(self._log.cipher.line(line))
-                numbers.add(seal)
-            yield from ((patient, seal, self._carried.pop((patient, seal))) for seal in numbers if seal in seals)
-        yield from ((*key, self._carried.pop(key)) for key in list(self._carried) if key[1] in seals)
-
-    def _compare(self, file: sqlite3.Connection, patient: int, seal: int, lines: list[Line]) -> bool:
-        """Compare a patient's lines with their entry in a seal. Return whether there is such an entry."""
-        if (mask := self._log.mask_of(patient)) is None:
-            self._forgotten += len(lines)
-            return False
-        self._newest[patient] = max(seal, self._newest.get(patient, seal))
-        entry = file.execute(_ENTRY, (seal, sha256(hour_key(mask.secret, seal)).digest())).fetchone()
-        if entry is None:
-            self._changed.setdefault(seal, "lines were added")
-        elif sha256(hour_value(mask.secret, seal, [*map(mask, lines)], entry[1])).digest() != entry[0]:
-            self._changed.setdefault(seal, "a line was changed, added or removed")
-        else:
-            self._lines += len(lines)
-        return entry is not None
-
-
-# --- Preparing seals and proofs ---------------------------------------------------------------------------------------
+# --- Preparing checkpoints and proofs ---------------------------------------------------------------------------------
 
 
 SEALS_PER_PAGE = 50
@@ -222,14 +86,14 @@ _TIME_OF_EHR_LINES = (
 )
 
 _Entry = tuple[bytes, bytes, int, int | None]
-"""A row of ``entries``, without its seal."""
+"""A row of ``entries``, without its checkpoint."""
 
 
 class OwnLog(DeliveryStore):
-    """The log of one member. Several threads may use it, but only one may seal.
+    """The log of one member. Several threads may use it, but only one may make checkpoints.
 
-    No transaction spans two files. The note ``settled`` in the patients' file decides instead: a line counts as sealed
-    only if its seal is not above that number. So each step can be repeated after a crash.
+    No transaction spans two files. The value ``settled`` in the patient database decides instead: an entry counts as
+    checkpointed only if its checkpoint is not above that number. So each step can be repeated after a crash.
     """
 
     _newest_tree: tuple[int, StateTree] | None = None
@@ -246,10 +110,10 @@ class OwnLog(DeliveryStore):
         self._newest_tree = None
 
     def note_repeats(self, repeats: Sequence[RepeatedRead], now_ms: int) -> None:
-        """Store a line for each key that is about to be released again.
+        """Store an entry for each key that is about to be released again.
 
         Raises:
-            LogError: the lines are not stored.
+            AccessLogError: the entries are not stored.
         """
         lines = [
             (
@@ -261,13 +125,13 @@ class OwnLog(DeliveryStore):
         self.add(lines, now_ms)
 
     def find_seal(self, number: int) -> Seal | None:
-        """Return a seal that was prepared here."""
+        """Return a checkpoint that was prepared here."""
         with self._using():
             found = self._find_seal(number)
         return found[1] if found else None
 
     def _find_seal(self, number: int) -> tuple[str, Seal, int] | None:
-        """Return the month of a seal, the seal, and when it was prepared."""
+        """Return the month of a checkpoint, the checkpoint, and when it was prepared."""
         for month in reversed(self._files.months()):
             with self._files.month(month) as file:
                 query = "SELECT time_ms, hour_root, newest_root, receipt FROM seals WHERE number = ?"
@@ -276,7 +140,7 @@ class OwnLog(DeliveryStore):
         return None
 
     def prepare(self, number: int, now_ms: int) -> Seal:
-        """Put all waiting lines into the next seal. If that seal was prepared before, return it unchanged."""
+        """Put all pending entries into the next checkpoint. If it was prepared before, return it unchanged."""
         if seal := self.find_seal(number):
             return seal
         with self._using():
@@ -286,7 +150,7 @@ class OwnLog(DeliveryStore):
             previous.update(people.execute(query) if is_closing else ())
             for patient in () if is_closing else waiting:
                 previous.update(people.execute(f"{query} WHERE patient = ?", (patient,)))
-        # Hashing takes seconds for a large hospital, so new lines must not wait for it.
+        # Hashing takes seconds for a large hospital, so new entries must not wait for it.
         lines = partial(self._taken_lines, number, waiting)
         hour, newest = _entries_of(number, previous, waiting, lines, self._locked_mask_of, is_closing=is_closing)
         newest_root = build_tree((each[:2] for each in newest), NEWEST_DEPTH).root if is_closing else None
@@ -301,7 +165,7 @@ class OwnLog(DeliveryStore):
         return seal
 
     def _take_waiting(self, number: int) -> dict[int, list[str]]:
-        """Mark all lines that are in no seal with a number. Return their patients, each with the months."""
+        """Assign all pending entries to a checkpoint. Return their patients, each with the months."""
         months = defaultdict[int, list[str]](list)
         for month in self._files.months():
             with self._files.month(month) as file:
@@ -311,7 +175,7 @@ class OwnLog(DeliveryStore):
         return months
 
     def _taken_lines(self, number: int, months: dict[int, list[str]], patient: int) -> list[Line]:
-        """Return one patient's marked lines. All lines of a large import would not fit into memory."""
+        """Return one patient's marked entries. All entries of a large import would not fit into memory."""
         lines = list[Line]()
         with self._using():
             for month in months[patient]:
@@ -320,7 +184,7 @@ class OwnLog(DeliveryStore):
         return lines
 
     def confirm(self, number: int, receipt: bytes) -> None:
-        """Note that the ledger has a prepared seal. The log keeps the receipt, because nodes may remove old blocks."""
+        """Record that the ledger has a prepared checkpoint. Keep the receipt, because nodes may prune old blocks."""
         with self._using():
             found = self._find_seal(number)
             assert found is not None, "only a prepared seal is confirmed"
@@ -335,18 +199,19 @@ class OwnLog(DeliveryStore):
                     self._keep_note("closing", number)
                     self._keep_note("closed_day", _day_of(time_ms))
                 self._keep_note("settled", number)
-            # After a crash before this step, the next seal removes these keys.
+            # After a crash before this step, the next checkpoint removes these keys.
             for month in self._files.months():
                 with self._files.month(month) as file:
                     file.execute(_SETTLE, (number,))
 
     def give_up(self, last: int) -> None:
-        """Note that this log lacks the ledger's seals up to a number. Its unconfirmed lines wait for the next seal."""
+        """Record that the checkpoints up to ``last`` are lost here. Unconfirmed entries go into the next one."""
         with self._using():
             first = self._note("settled", -1) + 1
             for month in self._files.months():
                 with self._files.month(month) as file:
-                    # A backup copies the patients' file first, so a month may have settled more seals than that file.
+                    # A backup copies the patient database first, so a month may have settled more checkpoints than that
+                    # file.
                     file.execute(_UNSETTLE, (first,))
                     file.execute("UPDATE lines SET seal = NULL WHERE seal >= ?", (first,))
                     file.execute("DELETE FROM entries WHERE seal >= ?", (first,))
@@ -357,7 +222,7 @@ class OwnLog(DeliveryStore):
                 self._keep_note("settled", last)
 
     def mask_of(self, patient: str) -> Mask | None:
-        """Return the mask for the lines of a DID or a hospital number; None if the log does not know it."""
+        """Return the mask for the entries of a DID or an MRN; None if the log does not know it."""
         if not self.is_begun():
             return None
         with self._using():
@@ -372,7 +237,7 @@ class OwnLog(DeliveryStore):
             return self._mask_of(number)
 
     def ehr_period(self) -> tuple[int, int] | None:
-        """Return the times of the first and the last line that the hospital's systems have sent; None if none has."""
+        """Return the times of the first and the last entry that the hospital's systems have sent; None if none has."""
 
         def first_in(months: Sequence[str], function: str) -> int | None:
             for month in months:
@@ -387,10 +252,10 @@ class OwnLog(DeliveryStore):
             return None if first_ms is None else (first_ms, first_in(months[::-1], "max") or first_ms)
 
     def page(self, patient: str, start: int | None = None, *, with_names: bool = False) -> LogPage:
-        """Return a patient's lines with their proofs: the newest ones, or those from the seal ``start`` downwards.
+        """Return a patient's entries with proofs: the newest, or those from checkpoint ``start`` downwards.
 
         Raises:
-            LogError: the files cannot be read.
+            AccessLogError: the files cannot be read.
         """
         member, is_first = self._custodian.member, start is None
         with self._using():
@@ -404,10 +269,10 @@ class OwnLog(DeliveryStore):
             newest = self._files.people.execute("SELECT seal FROM newest WHERE patient = ?", (number,)).fetchone()
         following = newest and newest[0] if is_first else start
         while following is not None and following > expired and len(sealed) < SEALS_PER_PAGE:
-            # Each proof builds an hour's tree, so new lines must not wait for all of them.
+            # Each proof builds an hour's tree, so new entries must not wait for all of them.
             with self._using():
                 part = self._sealed_lines(mask.secret, following, lines[following])
-            # If a seal is missing here, the list ends. The reader's check then names that seal.
+            # If a checkpoint is missing here, the list ends. The reader's check then names that checkpoint.
             sealed, following = ([*sealed, part], part.previous) if part else (sealed, None)
         waiting = tuple(lines[None]) if is_first else ()
         shown = {line.who for line in (*waiting, *(line for part in sealed for line in part.lines))}
@@ -424,7 +289,7 @@ class OwnLog(DeliveryStore):
         )
 
     def prove(self, patient: str, line: str, *, with_name: bool) -> LineProof | None:
-        """Return the proof of a patient's line, by its id; None if no seal has such a line."""
+        """Return the proof of a patient's entry, by its id; None if no checkpoint has such an entry."""
         with self._using():
             number = self._patients.find(patient)
             if number is None or (mask := self._mask_of(number)) is None:
@@ -439,13 +304,13 @@ class OwnLog(DeliveryStore):
         return None
 
     def inspect(self, count: int, verify: Callable[[Seal], object], progress: Callable[[int, int], None]) -> LogReport:
-        """Check all sealed lines against the ledger's ``count`` seals. ``verify`` raises unless the ledger has a seal.
+        """Verify all entries against the ledger's ``count`` checkpoints. ``verify`` raises if the ledger lacks one.
 
         Raises:
-            LogError: the files cannot be read.
+            AccessLogError: the files cannot be read.
         """
         with self._using():
-            # The ledger's newest seal may not be confirmed here yet.
+            # The ledger's newest checkpoint may not be confirmed here yet.
             seals = range(self._note("expired", -1) + 1, max(self._note("settled", -1) + 1, count - 1))
             newest = self._files.people.execute("SELECT number, seal FROM people LEFT JOIN newest ON patient = number")
             months = [self._files.folder / month for month in self._files.months()]
@@ -456,7 +321,7 @@ class OwnLog(DeliveryStore):
             raise LogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
 
     def missing_seals(self) -> list[int]:
-        """Return the confirmed seals that no month has, although they have neither expired nor were given up."""
+        """Return the confirmed checkpoints that no month has, although they are neither expired nor marked as lost."""
         if not self._has_patients():
             return []
         with self._using():
@@ -480,7 +345,7 @@ class OwnLog(DeliveryStore):
         return None
 
     def _lines_of(self, patient: int, mask: Mask) -> defaultdict[int | None, list[Line]]:
-        """Return a patient's masked lines by seal, in the order of their leaves. Those without one are under None."""
+        """Return a patient's masked entries by checkpoint, in leaf order. Pending entries are under None."""
         lines, settled = defaultdict[int | None, list[Line]](list), self._note("settled", -1)
         for month in self._files.months():
             with self._files.month(month) as file:
@@ -511,7 +376,7 @@ class OwnLog(DeliveryStore):
 
 
 def _day_of(time_ms: int) -> int:
-    """Return the number of a day that begins at 23:00 UTC. Its first seal is the last one of a calendar day."""
+    """Return the number of a day that begins at 23:00 UTC. Its first checkpoint is the last one of a calendar day."""
     return (time_ms + HOUR_MS) // (24 * HOUR_MS)
 
 
@@ -524,7 +389,7 @@ def _entries_of(
     *,
     is_closing: bool,
 ) -> tuple[list[_Entry], list[_Entry]]:
-    """Return the entries of a seal's two trees. ``people`` has each patient's newest seal."""
+    """Return the leaves of a checkpoint's two trees. ``people`` has each patient's newest checkpoint."""
     hour, newest = list[_Entry](), list[_Entry]()
     for patient, previous in people.items():
         if (mask := mask_of(patient)) is None:
@@ -546,7 +411,7 @@ def _keep_entries(file: sqlite3.Connection, seal: int, entries: Sequence[_Entry]
 
 
 def _entries(file: sqlite3.Connection, seal: int, digits: str) -> list[tuple[bytes, bytes, int | None]]:
-    """Return the entries of a seal whose key hashes begin with some hexadecimal digits, in order."""
+    """Return the leaves of a checkpoint whose key hashes begin with some hexadecimal digits, in order."""
     bounds = (bytes.fromhex(digits.ljust(64, digit)) for digit in "0f")
     query = "SELECT key_hash, value_hash, link FROM entries WHERE seal = ? AND key_hash BETWEEN ? AND ? ORDER BY 1"
     return file.execute(query, (seal, *bounds)).fetchall()
@@ -561,24 +426,24 @@ def _families(tree: StateTree, key: bytes) -> tuple[bytes, ...]:
 
 
 def _prove(file: sqlite3.Connection, seal: int, families: tuple[bytes, ...], key: bytes) -> tuple[int | None, bytes]:
-    """Return the seal that the entry of a key names, and the proof of that entry, or of its absence."""
+    """Return the checkpoint that a key's leaf links to, and the proof of that leaf's inclusion or absence."""
     key_hash = sha256(key).digest()
     bucket = _entries(file, seal, key_hash.hex()[: len(families)])
     proof = StateProof(tuple(StateEntry(*each[:2]) for each in bucket), families)
     return next((link for each, _, link in bucket if each == key_hash), None), encode(proof)
 
 
-# --- Putting seals on the ledger, from protocol version 3 on ----------------------------------------------------------
+# --- Putting checkpoints on the ledger, from protocol version 3 on ----------------------------------------------------
 
 
 LOOK_EVERY_S = 20.0
 LIFETIME_S = 600
 CLOCK_MARGIN_MS = 5 * 60 * 1000
-"""How much the time of blocks may lag behind this machine's clock without a refused seal."""
+"""How much the time of blocks may lag behind this machine's clock without a refused checkpoint."""
 
 
 class Sealer(SingleJob):
-    """Seals a member's log. The ledger says which seal is next, so a restart or a restored backup needs no help."""
+    """Submits the log's checkpoints. The ledger says which is next, so a restart or a restore needs no help."""
 
     name = "log_seals"
     follows_blocks = False
@@ -597,44 +462,44 @@ class Sealer(SingleJob):
 
     @override
     async def do(self) -> bool:
-        """Seal the log if that is due. Return False if the log cannot be used."""
+        """Submit a checkpoint if one is due. Return False if the log cannot be used."""
         try:
             await self.seal_if_due()
         except LogError as error:
             if str(error) != self._problem:
-                log.error("no seal, because %s; see docs/operating/repair.md", error)
+                log.error("cannot make an access log checkpoint, because %s; see docs/operating/repair.md", error)
             self._problem = str(error)
             return False
         self._problem = ""
         return True
 
     async def seal_if_due(self) -> None:
-        """Send the next seal if it is due, and wait for it.
+        """Send the next checkpoint if it is due, and wait for it.
 
         Raises:
-            LogError: the log cannot be read or written.
+            AccessLogError: the log cannot be read or written.
         """
         state, member = self._context.state, MEMBERS.get(self._context.state, self._context.member)
         if version_in_force(state) < DECLARED[SealLog].since or not (member and member.roles and self._is_ready()):
             return
         newest = SEALS.get(state, self._context.member)
         number, now_ms = 0 if newest is None else newest.number + 1, self._context.wall_ms()
-        # If the log has settled more seals than the ledger has, this node is still fetching blocks.
+        # If the log has settled more checkpoints than the ledger has, this node is still fetching blocks.
         if await in_thread(self._settle, number) != number or not self._is_due(newest, now_ms):
             return
         seal = await in_thread(self._log.prepare, number, now_ms)
-        # The node repeats an accepted call until it expires, so the seal is not signed again before that.
+        # The node repeats an accepted transaction until it expires, so the checkpoint is not signed again before.
         self._sent_until_ms = now_ms + LIFETIME_S * 1000
         answer = await self._context.send(SealLog(number, seal.root), self._sent_until_ms // 1000)
         if not isinstance(answer, bytes):
-            log.warning("seal %d was rejected, and is sent again later: %s", number, answer.detail)
+            log.warning("checkpoint %d was rejected, and is sent again later: %s", number, answer.detail)
         elif refusal := await why_refused(self._context.ledger, self._context.commits, answer):
-            log.warning("seal %d is not on the ledger yet, and is sent again if needed: %s", number, refusal[1])
+            log.warning("checkpoint %d is not on the ledger yet, and is sent again if needed: %s", number, refusal[1])
         else:
             await in_thread(self._settle, number + 1)
 
     def _is_due(self, newest: SealEntry | None, now_ms: int) -> bool:
-        # A seal that would expire much later was signed while the clock was wrong.
+        # A checkpoint that would expire much later was signed while the clock was wrong.
         if now_ms < self._sent_until_ms < now_ms + 2 * LIFETIME_S * 1000:
             return False
         if newest is None:
@@ -643,18 +508,18 @@ class Sealer(SingleJob):
         return now_ms >= max(next_hour_ms, newest.time_ms + PAUSE_MS + CLOCK_MARGIN_MS)
 
     def _settle(self, count: int) -> int:
-        """Compare the log with the ledger, which has ``count`` seals. Return the log's next number. This blocks."""
+        """Reconcile the log with the ledger's ``count`` checkpoints. Return the next one's number. This blocks."""
         while (number := self._log.settled() + 1) < count:
             seal = self._log.find_seal(number)
             if seal and (receipt := seal.receipt or self._receipt_of(seal)):
                 self._log.confirm(number, receipt)
             else:
-                log.warning("the access log lacks the seals %d to %d, and any lines in them", number, count - 1)
+                log.warning("the access log lacks checkpoints %d to %d, and any entries in them", number, count - 1)
                 self._log.give_up(count - 1)
         return number
 
     def _receipt_of(self, seal: Seal) -> bytes | None:
-        """Return the receipt of a seal. Return None if the ledger has another root, or this node lacks the block."""
+        """Return a checkpoint's receipt; None if the ledger has another root, or this node lacks the block."""
         ledger, member = self._context.ledger, self._context.member
         try:
             for place in ledger.trail(seal_id(member, seal.number), from_height=ledger.history_from):
@@ -662,221 +527,5 @@ class Sealer(SingleJob):
                 if LogSealed(member, seal.number, seal.root) in outcome.events:
                     return ledger.receipt(outcome.id)
         except HistoryError as error:
-            log.warning("there is no receipt for seal %d: %s", seal.number, error)
+            log.warning("there is no receipt for checkpoint %d: %s", seal.number, error)
         return None
-
-
-# --- A patient's lines and proofs, from this member and from others ---------------------------------------------------
-# Another member answers only if the patient or a delegate has signed a pass for the asking member. So no hospital
-# learns by itself who has looked at a patient in another one.
-
-
-LINES_TIMEOUT_S, PROOFS_TIMEOUT_S = 3.0, 20.0
-PASS_S_MAX = 2 * 3600
-PAGE_LINES_MAX = 1000
-SAME_TIME_LINES_MAX = 10_000
-ANSWER_BYTES_MAX = 7 << 20
-
-T = TypeVar("T")
-Names = Literal["name", "role", "withheld"]
-_Ms = Annotated[int, msgspec.Meta(ge=0, le=END_MS)]
-_Short = Annotated[str, msgspec.Meta(max_length=16)]
-
-
-class NamePolicy(NamedTuple):
-    """What a hospital tells patients about its staff, and why it withholds the rest."""
-
-    names: Names = "name"
-    reason: str = ""
-
-
-class LinesQuery(msgspec.Struct, frozen=True, tag="lines"):
-    """Asks for about ``limit`` lines, from ``from_ms`` and before ``until_ms``. The answer is ``MemberLines``."""
-
-    from_ms: _Ms
-    until_ms: _Ms
-    limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_LINES_MAX)]
-
-
-class SealsQuery(msgspec.Struct, frozen=True, tag="seals"):
-    """Asks for a ``LogPage`` of one of the patient's ids."""
-
-    log: _Short
-    seal: _Ms | None
-
-
-class ProofQuery(msgspec.Struct, frozen=True, tag="proof"):
-    """Asks for the encoded proof of one line."""
-
-    line: _Short
-
-
-Query = LinesQuery | SealsQuery | ProofQuery
-
-
-class ShownLine(msgspec.Struct, frozen=True, array_like=True):
-    """A masked line, with the name and the role as far as the hospital tells them."""
-
-    log: _Short
-    line: Line
-    seal: Uint | None
-    name: str | None
-    role: str
-
-
-class MemberLines(msgspec.Struct, frozen=True, kw_only=True):
-    """A patient's newest lines at one member. It never ends between two lines of the same time.
-
-    Attributes:
-        period: the times of the first and the last line that the member's systems have sent about any patient.
-        knows_number: whether the member knows a hospital number of this patient.
-        logs: the short names of the patient's ids that have lines.
-        sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
-    """
-
-    lines: tuple[ShownLine, ...]
-    has_more: bool
-    period: tuple[Uint, Uint] | None
-    knows_number: bool
-    logs: tuple[_Short, ...]
-    names: Names
-    reason: str
-    sources: Annotated[list[SourceDays], msgspec.Meta(max_length=1000)] = []
-
-
-class _Request(msgspec.Struct, frozen=True):
-    signed_pass: Annotated[str, msgspec.Meta(max_length=512)]
-    height: Uint
-    query: Query
-
-
-def _decode(data: bytes, form: Any = Any) -> Any:
-    """Decode a message of this service. Its structs are maps, so that later releases can add fields."""
-    try:
-        return msgspec.msgpack.decode(data, type=form)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError("bytes.malformed", type(error).__name__) from None
-
-
-LOG_SERVICE: PeerService[_Request, bytes] = PeerService(
-    "custody.log",
-    Codec(partial(_decode, form=_Request), msgspec.msgpack.encode),
-    RAW,
-    PROOFS_TIMEOUT_S,
-    logger=log.name,
-)
-
-
-class LogUnavailableError(Exception):
-    """Another member did not answer, refused the pass, or cannot read its log."""
-
-    code = "log.unavailable"
-
-
-class PatientLogs:
-    """The logs of all members, as far as they are about one patient."""
-
-    def __init__(
-        self, context: MemberContext, own_log: OwnLog, policy: NamePolicy, numbers: PatientNumbers, zone: Zone = None
-    ) -> None:
-        """Tell patients as much about the staff as ``policy`` says."""
-        self._context = context
-        self._log = own_log
-        self.policy = policy
-        self._numbers = numbers
-        self._zone = zone
-
-    def patient_of(self, signed_pass: str, member: str) -> bytes | None:
-        """Return the patient whose lines a member may fetch with a pass; None if the pass is not valid for it now."""
-        try:
-            patient_did, signer_did, until, signature = signed_pass.split(".")
-            patient, signer, now_s = parse_did(patient_did), parse_did(signer_did), self._context.wall_ms() // 1000
-            person = PEOPLE.get(self._context.state, signer)
-            if person is None or not now_s <= int(until) <= now_s + PASS_S_MAX:
-                return None
-            message = pass_message(self._context.custodian.chain_id, member, patient_did, int(until))
-            verify_signature(person.signing_key, message, bytes.fromhex(signature))
-        except (ValueError, DidError, SignatureError):
-            return None
-        return patient if reads_as_patient(self._context.state, patient, signer, now_s) else None
-
-    async def own(self, patient: str, query: Query) -> Any:
-        """Answer from this member's log, for a DID with its hospital numbers, or for one number.
-
-        Raises:
-            VaultError: the log or the numbers cannot be read.
-        """
-        return await in_thread(self._answer, patient, query, reads_only=True)
-
-    async def of_peer(self, member: str, signed_pass: str, query: Query, form: type[T]) -> T | None:
-        """Ask another member. Return None if it has no such log or line.
-
-        Raises:
-            LogUnavailableError: it gave no answer.
-        """
-        request = _Request(signed_pass, self._context.ledger.head.header.height, query)
-        timeout_s = LINES_TIMEOUT_S if isinstance(query, LinesQuery) else None
-        try:
-            answer: T | None = _decode(
-                await LOG_SERVICE.request(self._context.peers, member, request, timeout_s), form | None
-            )
-        except (PeerUnreachableError, DecodeError) as error:
-            log.warning("%s did not show a patient's part of its access log: %s", member, type(error).__name__)
-            raise LogUnavailableError(f"{member} did not show its access log") from None
-        return answer
-
-    @LOG_SERVICE.handler
-    async def on_request(self, peer: str, request: _Request) -> bytes:
-        """Answer a member that has a patient's pass. The answer is empty if it is refused."""
-        # Attack: a member uses the pass of a key that was replaced, at a node that lags behind.
-        patient = self.patient_of(request.signed_pass, peer) if await self._context.catch_up(request.height) else None
-        if patient is None:
-            return b""
-        try:
-            answer = msgspec.msgpack.encode(await self.own(encode_did(patient), request.query))
-        except VaultError as error:
-            log.error("%s asked for a patient's lines, but %s", peer, error)
-            return b""
-        return answer if len(answer) <= ANSWER_BYTES_MAX else b""
-
-    def _answer(self, patient: str, query: Query) -> MemberLines | LogPage | bytes | None:
-        numbers = self._numbers.numbers_of(parse_did(patient)) if is_did(patient) else [patient]
-        masks = {each: mask for each in (patient, *numbers) if (mask := self._log.mask_of(each))}
-        with_names = self.policy.names == "name"
-        match query:
-            case LinesQuery():
-                found, has_more = self._lines(list(masks), query)
-                lines = tuple(self._shown(each, masks[each.patient]) for each in found if each.patient)
-                logs = tuple(mask.log for mask in masks.values())
-                return MemberLines(
-                    lines=lines,
-                    has_more=has_more,
-                    period=self._log.ehr_period(),
-                    knows_number=bool(numbers),
-                    logs=logs,
-                    names=self.policy.names,
-                    reason=self.policy.reason,
-                    sources=self._log.coverage(self._zone),
-                )
-            case SealsQuery():
-                ids = (each for each, mask in masks.items() if mask.log == query.log)
-                return next((self._log.page(each, query.seal, with_names=with_names) for each in ids), None)
-            case ProofQuery():
-                proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
-                return next((encode(proof) for proof in proofs if proof), None)
-
-    def _lines(self, ids: Sequence[str], query: LinesQuery) -> tuple[list[StoredLine], bool]:
-        """Return the newest lines, and whether there are older ones."""
-        page = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=query.until_ms, limit=query.limit)
-        if page.next is None:
-            return page.lines, False
-        last_ms = page.next.time_ms
-        same = self._log.lines_of(ids, from_ms=last_ms, after=page.next, limit=SAME_TIME_LINES_MAX)
-        older = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=last_ms, limit=1)
-        return page.lines + same.lines, bool(older.lines)
-
-    def _shown(self, stored: StoredLine, mask: Mask) -> ShownLine:
-        line, names = mask(stored.line), self.policy.names
-        name = mask.people.get(line.who) if names == "name" else None
-        role = stored.role if names != "withheld" or stored.role == PROGRAM else ""
-        return ShownLine(mask.log, line, stored.seal, name.text if name else None, role)

@@ -1,4 +1,4 @@
-"""Encrypts the texts of a hospital's own log at rest. Seals and proofs are made of the plain texts."""
+"""Encrypts the texts of a hospital's access log at rest. Checkpoints and proofs are made of the plain texts."""
 
 import hmac
 import logging
@@ -14,7 +14,7 @@ from nacl.secret import Aead
 from node.hospital.access_log.entries import Line
 
 DAMAGED = "(damaged)"
-"""Stands for a text that does not decrypt. Its line then fails the check against its seal."""
+"""Stands for a text that does not decrypt. Its entry then fails the check against its checkpoint."""
 
 _BLOCK_BYTES = 16
 _CACHED = 1 << 14
@@ -22,7 +22,7 @@ _CACHED = 1 << 14
 Stored = str | bytes
 """A text in a file: encrypted bytes, or a string that release 0.5.0 has written."""
 Details = tuple[str, str, str, str]
-"""A line's ``act``, ``what``, ``purpose`` and ``outcome``."""
+"""An entry's ``act``, ``what``, ``purpose`` and ``outcome``."""
 
 _DETAILS: msgspec.msgpack.Decoder[Details] = msgspec.msgpack.Decoder(Details)
 
@@ -58,23 +58,23 @@ class LogCipher:
         return self._siv.decrypt(content, None).rstrip(b"\0")[:-1]
 
     def hide(self, text: Stored) -> Stored:
-        """Return a text as the files have it. An empty one stays empty."""
+        """Encrypt a text for storage. An empty one stays empty."""
         return self.encrypt(text.encode()) if text and isinstance(text, str) else text
 
     def show(self, text: Stored) -> str:
-        """Return a text of a file."""
+        """Decrypt a stored text. A plaintext of release 0.5.0 is returned unchanged."""
         return text if isinstance(text, str) else self._text(text)
 
     def hide_details(self, act: str, what: Stored, purpose: str, outcome: str) -> bytes:
-        """Return a line's column ``what``. It has all four texts, and the other three columns stay empty."""
+        """Return an entry's column ``what``. It has all four texts, and the other three columns stay empty."""
         return what if isinstance(what, bytes) else self.encrypt(msgspec.msgpack.encode((act, what, purpose, outcome)))
 
     def details(self, act: str, what: Stored, purpose: str, outcome: str) -> Details:
-        """Return the texts in these four columns of a line."""
+        """Return the texts in these four columns of an entry."""
         return (act, what, purpose, outcome) if isinstance(what, str) else self._details(what)
 
     def line(self, row: Sequence[Any]) -> Line:
-        """Return the line whose fields a file has in this order."""
+        """Decrypt a stored row into an entry."""
         time_ms, who, name, *details, source = row
         return Line.of_row((time_ms, self.show(who), self.show(name), *self.details(*details), source))
 
@@ -100,5 +100,5 @@ class LogCipher:
 
 
 def _damaged() -> str:
-    log.error("a text in the access log is damaged; caretrace audit verify-log names its seal")
+    log.error("a text in the access log is damaged; caretrace audit verify-log names its checkpoint")
     return DAMAGED

@@ -1,8 +1,8 @@
-"""Opens the SQLite files of a hospital's own log: one for each month, and one for the patients.
+"""Opens the SQLite files of a hospital's access log: one for each month, and one for the patients.
 
-A line is stored in the month in which it arrives, and a seal in the month in which it is made. Texts about people are
-encrypted (``cipher``). Release 0.5.0 wrote them as they are. Its small tables are encrypted when a file is opened, and
-its lines step by step. Readers accept both forms.
+An entry is stored in the month in which it arrives, and a checkpoint in the month in which it is made. Texts about
+people are encrypted (``cipher``). Release 0.5.0 wrote them as they are. Its small tables are encrypted when a file is
+opened, and its entries step by step. Readers accept both forms.
 """
 
 import sqlite3
@@ -29,8 +29,9 @@ OFFICER = b"officer"
 _KEY = b"own-log"
 PEOPLE = "people.db"
 _OPEN_MONTHS_MAX = 4
-# The hashed entries of a seal's tree. With them, a proof needs neither the lines nor the secrets of other patients.
-# ``link`` is the seal that the value names: with the previous lines in a month's file, else with the newest.
+# The hashed leaves of a checkpoint's tree. With them, a proof needs neither the entries nor the secrets of other
+# patients. ``link`` is the checkpoint that the value names: with the previous entries in a month's file, else with the
+# newest.
 _ENTRIES = """
 CREATE TABLE IF NOT EXISTS entries (
     seal INTEGER, key_hash BLOB, value_hash BLOB NOT NULL, patient INTEGER NOT NULL, link INTEGER,
@@ -66,7 +67,8 @@ CREATE TABLE IF NOT EXISTS sources (
 );
 {_OF_OFFICER}
 """
-# ``unsettled`` has the keys of the lines whose seal is not confirmed yet. An index by seal would keep them for years.
+# ``unsettled`` has the keys of the entries whose checkpoint is not confirmed yet. An index by checkpoint would keep
+# them for years.
 _OF_MONTH = f"""{_ENTRIES}
 CREATE TABLE IF NOT EXISTS staff (
     number INTEGER PRIMARY KEY, id TEXT NOT NULL, name TEXT NOT NULL, source TEXT NOT NULL, UNIQUE (id, name, source)
@@ -130,7 +132,7 @@ def value_of(patient: str) -> str:
 
 
 def _list_plain_parts(file: sqlite3.Connection, is_used: bool) -> None:
-    """Note what is left to do in a file. The part ``rest`` has the key of the last line that was encrypted."""
+    """Record what is left to do in a file. The part ``rest`` has the key of the last entry that was encrypted."""
     file.execute("CREATE TABLE plain (part TEXT PRIMARY KEY, patient INTEGER, time_ms INTEGER, place INTEGER)")
     if is_used:
         file.execute("INSERT INTO plain VALUES ('texts', 0, 0, 0), ('rest', 0, 0, 0)")
@@ -141,7 +143,7 @@ def _month_version_1(file: sqlite3.Connection) -> None:
 
 
 def _people_version_1(file: sqlite3.Connection) -> None:
-    """Leave only numbers in ``people``. Release 0.5.0 then reports an error, and adds no line."""
+    """Leave only row ids in ``people``. Release 0.5.0 then reports an error, and adds no entry."""
     _list_plain_parts(file, bool(file.execute("SELECT 1 FROM notes UNION SELECT 1 FROM sources").fetchone()))
     file.create_function("value_of", 1, value_of)
     for statement in (
@@ -172,9 +174,9 @@ def _people_version_3(file: sqlite3.Connection) -> None:
 
 
 def _month_version_2(file: sqlite3.Connection) -> None:
-    """Add each line's delivery, the lines that are marked as mistaken, and the times of each source on each day of UTC.
+    """Add each entry's delivery, the entries marked as mistaken, and each source's times on each UTC day.
 
-    A line has no delivery if it came through the gateway, or in several files. In ``days``, that is delivery 0.
+    An entry has no delivery if it came through the gateway, or in several files. In ``days``, that is delivery 0.
     """
     for statement in _OF_DELIVERIES.split(";"):
         file.execute(statement)
@@ -198,7 +200,7 @@ class LogFiles:
 
     @property
     def people(self) -> sqlite3.Connection:
-        """The file of the patients."""
+        """The connection to ``people.db``."""
         if PEOPLE not in self._open:
             file = self._open[PEOPLE] = PEOPLE_SCHEMA.open(self.folder / PEOPLE)
             with self._closing_after_error(file), file:
@@ -209,7 +211,7 @@ class LogFiles:
 
     @property
     def cipher(self) -> LogCipher:
-        """The log's keys. The patients' file has them, sealed to the member's current encryption key."""
+        """The log's keys. The patient database has them, wrapped for the member's current encryption key."""
         file, custodian = self.people, self._custodian
         if self._cipher is None:
             (sealed,) = file.execute("SELECT value FROM notes WHERE name = 'key'").fetchone() or (None,)
@@ -290,7 +292,7 @@ class LogFiles:
         return self.people if name == PEOPLE else self._opened(name)
 
     def encrypt_some(self, month: str) -> bool:
-        """Encrypt the next lines of one of the ``plain_files``. Return whether there were any."""
+        """Encrypt the next entries of one of the ``plain_files``. Return whether there were any."""
         hide = self.cipher.hide_details
         with self.month(month) as file:
             after = file.execute("SELECT patient, time_ms, place FROM plain").fetchone()
@@ -308,7 +310,7 @@ class LogFiles:
         return is_done
 
     def unpack(self, secrets: Mapping[int, tuple[str, bytes]]) -> None:
-        """Give all files the form of release 0.5.0, with these ids and secrets by number."""
+        """Give all files the form of release 0.5.0, with these ids and secrets by row id."""
         cipher = self.cipher
         for month in self.months():
             with self.month(month) as file:

@@ -1,6 +1,7 @@
-"""Knows which files and days the sources have delivered, and marks lines as mistaken. All methods block on the disk.
+"""Tracks which files and days the log sources have delivered, and marks entries as mistaken.
 
-A sealed line cannot change. So a mark is a new line of the same patient and time, which the next seal covers.
+A delivery is one imported file. A checkpointed entry cannot change. So a mark is a new entry of the same patient and
+time, which the next checkpoint covers. All methods block on the disk.
 """
 
 from collections import defaultdict
@@ -40,7 +41,7 @@ class StoredDelivery:
 
 
 class Mistake(NamedTuple):
-    """Who marks lines, why, and when. ``is_own`` tells whether a line is a look of that officer."""
+    """Who marks entries, why, and when. ``is_own`` tells whether an entry is an access of that officer."""
 
     who: str
     name: str
@@ -51,14 +52,14 @@ class Mistake(NamedTuple):
 
 
 class MarkCount(NamedTuple):
-    """How many lines were ``marked``, and how many were not because they are the officer's ``own``."""
+    """How many entries were ``marked``, and how many were not because they are the officer's ``own``."""
 
     marked: int = 0
     own: int = 0
 
 
 class DeliveryStore(OfficerStore):
-    """The deliveries of one log. All methods raise ``LogError`` if the files cannot be used."""
+    """The deliveries of one log. All methods raise ``AccessLogError`` if the files cannot be used."""
 
     def deliveries(self) -> list[StoredDelivery]:
         """Return the imported files, the newest first."""
@@ -82,12 +83,12 @@ class DeliveryStore(OfficerStore):
             ]
 
     def coverage(self, zone: Zone) -> list[SourceDays]:
-        """Return the local days of which each source has delivered lines. Mistaken deliveries leave gaps."""
+        """Return the local days of which each source has delivered entries. Mistaken deliveries leave gaps."""
         days, usable = defaultdict[str, set[date]](set), defaultdict[str, set[date]](set)
         if rows := self._days():
             with self._using():
                 mistaken = self._mistaken_deliveries()
-            # A day of UTC touches two local days, and its first and its last line show which of them have lines.
+            # A day of UTC touches two local days, and its first and its last entry show which of them have entries.
             for source, delivery, *period in rows:
                 days[source].update(local := [day_of(time_ms, zone) for time_ms in period])
                 usable[source].update(() if delivery in mistaken else local)
@@ -111,12 +112,12 @@ class DeliveryStore(OfficerStore):
         return rows
 
     def mark_line(self, patients: Collection[str], line: str, mistake: Mistake) -> MarkCount:
-        """Mark the lines with an id among those of some DIDs and hospital numbers."""
+        """Mark the entries with an id among those of some DIDs and MRNs."""
         counts = [self._mark("patient", number, mistake, line) for number in map(self.number_of, patients) if number]
         return MarkCount(*map(sum, zip(*counts, strict=True)))
 
     def mark_delivery(self, number: int, mistake: Mistake) -> MarkCount:
-        """Mark the lines that only this delivery has. If that is interrupted, the next call marks the rest."""
+        """Mark the entries that only this delivery has. If that is interrupted, the next call marks the rest."""
         with self._using(), self._files.people as file:
             file.execute("UPDATE deliveries SET is_mistaken = 1 WHERE number = ?", (number,))
         return self._mark("delivery", number, mistake)
@@ -126,7 +127,7 @@ class DeliveryStore(OfficerStore):
         for month in self._files.months():
             after = (0, 0, 0)
             while True:
-                # New lines must not wait for a whole delivery.
+                # New entries must not wait for a whole delivery.
                 with self._using(), self._files.month(month) as file:
                     rows = file.execute(_UNMARKED.format(column), (value, *after, _MARKED_AT_ONCE)).fetchall()
                     if not rows:
@@ -142,7 +143,7 @@ class DeliveryStore(OfficerStore):
     def _marks(
         self, rows: Sequence[Any], mistake: Mistake, wanted: str | None
     ) -> tuple[dict[tuple[int, ...], Access], int]:
-        """Return the marks for some rows by their keys, and the number of the officer's own lines among them."""
+        """Return the marks for some rows by their keys, and the number of the officer's own entries among them."""
         cipher, marks, own = self._files.cipher, dict[tuple[int, ...], Access](), 0
         patients = {number: self._patients.get(number) for number in {row[0] for row in rows}}
         masks = {number: Mask(cipher.key, *found) for number, found in patients.items() if found}

@@ -1,4 +1,4 @@
-"""The lines of a hospital's own log: how they are hashed, proved and listed. All functions are pure."""
+"""The entries of a hospital's access log: how they are hashed, proved and listed. All functions are pure."""
 
 import hmac
 import re
@@ -18,28 +18,28 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.own_log import LogSealed
 from caretrace.protocol.receipt import STATE_PROOF, Proven, ReceiptError, verify_state_proof
 
-# --- Lines and their hashes -------------------------------------------------------------------------------------------
+# --- Entries and their hashes -----------------------------------------------------------------------------------------
 
 
 HOUR_DEPTH, NEWEST_DEPTH = 3, 4
-"""The depths of the two trees of a seal: over the patients with new lines, and over all patients."""
+"""The depths of the two trees of a checkpoint: over the patients with new entries, and over all patients."""
 OWN_SOURCE = "caretrace"
 OFFICES_SOURCE = "caretrace-offices"
-"""The source of the looks of the desk and of privacy officers. Their lines have the form of an EHR's."""
+"""The log source for accesses by the registration desk and privacy officers. Their entries have an EHR's form."""
 LIST = "list of patients"
 """The ``what`` of an access that concerned several patients, such as a ward list."""
 PROGRAM = "program"
 """The role of a program that acted without a person."""
 MARK = "mark-mistaken"
-"""The act of an officer's line that calls another one mistaken. Its purpose has that line's id, and the day."""
+"""The action of an officer's entry that marks another as mistaken. Its purpose has that entry's id, and the day."""
 MISFILED_READ, OTHER_FILE = "read-misfiled", "other-file"
-"""The acts of the lines in ``node.hospital.access_log.notices``."""
+"""The acts of the entries in ``node.hospital.access_log.notices``."""
 AHEAD_MAX_MS = 26 * 3_600_000
 """How far a reported time may be in the future. A wrong time zone explains no more than this."""
 
 
 class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One access to one patient's data.
+    """An access log entry: one access to one patient's data.
 
     Attributes:
         who, name: the person's id in the source, and their name if the source states it.
@@ -58,7 +58,7 @@ class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
     @classmethod
     def of_row(cls, row: Sequence[Any]) -> "Line":
-        """Return the line whose fields a table or a proof has in this order."""
+        """Return the entry whose fields a table or a proof has in this order."""
         time_ms, who, name, act, what, purpose, outcome, source = row
         return cls(
             time_ms=time_ms, who=who, name=name, act=act, what=what, purpose=purpose, outcome=outcome, source=source
@@ -66,12 +66,12 @@ class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 class Access(NamedTuple):
-    """A line as a source reports it.
+    """An entry as a source reports it.
 
     Attributes:
-        patient: the hospital's number as ``system|value``. The id of a Patient resource has no system.
-        role: the role of the person who accessed the data. No seal covers it.
-        nth: 2 for the second access in a delivery that gives exactly this line, and so on.
+        patient: the MRN as ``system|value``. The id of a Patient resource has no system.
+        role: the role of the person who accessed the data. No checkpoint covers it.
+        nth: 2 for the second access in a delivery that gives exactly this entry, and so on.
     """
 
     patient: str
@@ -88,14 +88,14 @@ class ImportedFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def is_of_source(source: str) -> bool:
-    """Tell whether a system of the hospital has reported a line, and not the node itself."""
+    """Tell whether a system of the hospital has reported an entry, and not the node itself."""
     return source != OWN_SOURCE and not source.endswith(OFFICES_SOURCE)
 
 
 GapCause = Literal["restart", "crash", "cut", "full", "too-large"]
 GAP_CAUSES: dict[GapCause, str] = {
     "restart": "the gateway was stopped, after it had stored what had arrived",
-    "crash": "the gateway ended without storing what was on its way",
+    "crash": "the gateway crashed before it had stored the messages in transit",
     "cut": "the sender was still sending when the gateway had to stop",
     "full": "the gateway had no room for messages",
     "too-large": "the gateway closed the connection at a message that was too large",
@@ -114,7 +114,7 @@ class SourceState(msgspec.Struct, frozen=True, kw_only=True):
     """What a source has delivered.
 
     Attributes:
-        since_ms, delivered_ms: the time of its oldest event, and when its newest line arrived.
+        since_ms, delivered_ms: the time of its oldest event, and when its newest entry arrived.
         refused, refused_ms, refusal: how many of its events the node has refused, when it last did, and why.
         gaps: its newest gaps, the newest first.
     """
@@ -129,14 +129,14 @@ class SourceState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sources(msgspec.Struct):
-    """The sources of a member's own log, and the hospital's ``zone``; empty if it is that of the machine."""
+    """The sources of a member's access log, and the hospital's ``zone``; empty if it is that of the machine."""
 
     sources: list[SourceState]
     zone: str = ""
 
 
 def repeated_read(time_ms: int, reader: str, record: bytes, access: bytes, purpose: str) -> Line:
-    """Return the line for a key that is released again under the same permit."""
+    """Return the entry for a key that is released again under the same permit."""
     return Line(
         time_ms=time_ms,
         who=reader,
@@ -150,47 +150,47 @@ def repeated_read(time_ms: int, reader: str, record: bytes, access: bytes, purpo
 
 
 def hour_key(secret: bytes, seal: int) -> bytes:
-    """Return a patient's key in the tree of a seal's lines. It differs for each seal, so proofs cannot be linked."""
+    """Return a patient's key in the hourly tree. It differs for each checkpoint, so proofs cannot be linked."""
     return hmac.digest(secret, _u64(seal), "sha256")
 
 
 def _line_salt(secret: bytes, seal: int, index: int) -> bytes:
-    """Return the salt of a patient's line in a seal. It prevents guessing the line from its hash."""
+    """Return the salt of a patient's entry in a checkpoint. It prevents guessing the entry from its hash."""
     return hmac.digest(secret, b"line" + _u64(seal) + _u64(index), "sha256")
 
 
 def _line_leaf(salt: bytes, line: Line) -> bytes:
-    """Return the hash of a line."""
+    """Return the hash of an entry."""
     return list_tree.leaf_hash(salt + encode(msgspec.structs.astuple(line)))
 
 
 def _line_leaves(secret: bytes, seal: int, lines: Sequence[Line]) -> list[bytes]:
-    """Return the hashes of a patient's lines in a seal."""
+    """Return the hashes of a patient's entries in a checkpoint."""
     return [_line_leaf(_line_salt(secret, seal, index), line) for index, line in enumerate(lines)]
 
 
 def hour_value(secret: bytes, seal: int, lines: Sequence[Line], previous: int | None) -> bytes:
-    """Return a patient's value in that tree: their lines, and the seal with their previous lines."""
+    """Return a patient's value in the hourly tree: their entries, and the checkpoint with their previous entries."""
     return encode((len(lines), list_tree.root(_line_leaves(secret, seal, lines)), previous))
 
 
 def newest_key(secret: bytes, seal: int) -> bytes:
-    """Return a patient's key in the tree over all patients, which the last seal of a day has."""
+    """Return a patient's key in the tree over all patients, which the last checkpoint of a day has."""
     return hmac.digest(secret, b"newest" + _u64(seal), "sha256")
 
 
 def newest_value(newest: int) -> bytes:
-    """Return a patient's value in that tree: the seal with their newest lines."""
+    """Return a patient's value in the daily tree: the checkpoint with their newest entries."""
     return encode(newest)
 
 
 def hashed(key: bytes, value: bytes) -> tuple[bytes, bytes]:
-    """Return an entry as a tree contains it."""
+    """Return the hashes of a key and its value, as a tree stores them."""
     return sha256(key).digest(), sha256(value).digest()
 
 
 def build_tree(entries: Iterable[tuple[bytes, bytes]], depth: int) -> StateTree:
-    """Build the tree over hashed entries."""
+    """Build the Merkle tree over hashed keys and values."""
     buckets = defaultdict[int, dict[bytes, bytes]](dict)
     for key_hash, value_hash in entries:
         buckets[bucket_index(key_hash, depth)][key_hash] = entry_leaf(key_hash, value_hash)
@@ -200,7 +200,7 @@ def build_tree(entries: Iterable[tuple[bytes, bytes]], depth: int) -> StateTree:
 
 
 def _sealed_root(hour_root: bytes, newest_root: bytes | None) -> bytes:
-    """Return the root that goes on the ledger. Only the last seal of a day has a ``newest_root``."""
+    """Return the root that goes on the ledger. Only the last checkpoint of a day has a ``newest_root``."""
     return hour_root if newest_root is None else list_tree.node_hash(hour_root, newest_root)
 
 
@@ -208,25 +208,25 @@ def _u64(number: int) -> bytes:
     return number.to_bytes(8, "big")
 
 
-# --- Masked lines -----------------------------------------------------------------------------------------------------
-# A line of an EHR is sealed in this form: digests replace the person's name, and add the patient's number. So a
-# hospital can withhold a name, and the patient can still check the line.
+# --- Masked entries ---------------------------------------------------------------------------------------------------
+# An entry of an EHR is checkpointed in this form: digests replace the person's name, and add the patient's MRN. So a
+# hospital can withhold a name, and the patient can still check the entry.
 
 
 class DigestText(msgspec.Struct, frozen=True, array_like=True):
-    """The text behind a digest in a sealed line. The salt prevents guessing it."""
+    """The text behind a digest in a checkpointed entry. The salt prevents guessing it."""
 
     salt: Bytes32
     text: str
 
     @property
     def digest(self) -> str:
-        """The digest that the sealed line has instead of the text."""
+        """The digest that the checkpointed entry has instead of the text."""
         return sha256(self.salt + self.text.encode()).hexdigest()
 
 
 class Mask:
-    """Masks the lines of one patient id. ``people`` collects the names behind the digests."""
+    """Masks the entries of one patient id. ``people`` collects the names behind the digests."""
 
     def __init__(self, log_key: bytes, patient: str, secret: bytes) -> None:
         """Use the log's key, which no patient knows, and the patient's id and secret."""
@@ -243,7 +243,7 @@ class Mask:
         return self._patient_digest[:8]
 
     def __call__(self, line: Line) -> Line:
-        """Return a line as it is sealed."""
+        """Return an entry as it is checkpointed."""
         if line.source == OWN_SOURCE:
             return line
         person = (line.who, line.name, line.source)
@@ -255,15 +255,15 @@ class Mask:
 
 
 def line_id(line: Line) -> str:
-    """Return the short id of a masked line. It is the same before and after the seal."""
+    """Return the short id of a masked entry. It is the same before and after the checkpoint."""
     return sha256(encode(msgspec.structs.astuple(line))).hexdigest()[:12]
 
 
-# --- A patient's lines with their proofs ------------------------------------------------------------------------------
+# --- A patient's entries with their proofs ----------------------------------------------------------------------------
 
 
 class Seal(msgspec.Struct, frozen=True):
-    """The roots of a seal's trees, and the receipt of its transaction. The receipt is None until it is committed."""
+    """A checkpoint: the roots of its Merkle trees, and its transaction's receipt, which is None until committed."""
 
     number: Uint
     hour_root: Bytes32
@@ -277,7 +277,7 @@ class Seal(msgspec.Struct, frozen=True):
 
 
 class SealedLines(msgspec.Struct, frozen=True):
-    """A patient's lines in one seal, the seal with their previous lines, and the proof to ``hour_root``."""
+    """A patient's entries in one checkpoint, their previous checkpoint, and the proof to ``hour_root``."""
 
     seal: Seal
     lines: tuple[Line, ...]
@@ -286,7 +286,7 @@ class SealedLines(msgspec.Struct, frozen=True):
 
 
 class Closing(msgspec.Struct, frozen=True):
-    """The last seal of a day, the seal with the patient's newest lines until then, and the proof to ``newest_root``."""
+    """A day's last checkpoint, the patient's newest checkpoint until then, and the proof to ``newest_root``."""
 
     seal: Seal
     newest: Uint | None
@@ -294,7 +294,7 @@ class Closing(msgspec.Struct, frozen=True):
 
 
 class ReaderNames(TypedDict, total=False):
-    """Who has opened a record again, as trails name them. It is empty if the ledger does not know them."""
+    """Who has read a record again, as trails name them. It is empty if the ledger does not know them."""
 
     actor: str
     member: str
@@ -306,17 +306,17 @@ class ReaderNames(TypedDict, total=False):
 
 
 class LogPage(msgspec.Struct, frozen=True, kw_only=True):
-    """Some of a patient's lines at one member. Only the first page has ``waiting``, ``closing`` and ``lost``.
+    """Some of a patient's entries at one member. Only the first page has ``waiting``, ``closing`` and ``lost``.
 
     Attributes:
         secret: the patient's secret in this log; None if the log does not know the patient.
-        waiting: the lines that are not sealed yet.
-        sealed: the sealed lines, the newest seal first.
-        next: the seal with which the next page begins.
-        lost: the ranges of seals whose lines the member no longer has, such as after it restored a backup.
-        people: the names and hospitals for ``who``, as in trails. No seal covers them.
+        waiting: the entries that are not checkpointed yet.
+        sealed: the checkpointed entries, the newest checkpoint first.
+        next: the checkpoint with which the next page begins.
+        lost: the ranges of checkpoints whose entries the member no longer has, such as after it restored a backup.
+        people: the names and hospitals for ``who``, as in trails. No checkpoint covers them.
         names: the names behind the digests in ``who``, unless the member withholds them.
-        kept_from: the oldest seal that the member still has, if it has deleted earlier ones because of their age.
+        kept_from: the oldest checkpoint that the member still has, if it has deleted earlier ones because of their age.
     """
 
     member: MemberName
@@ -332,12 +332,12 @@ class LogPage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LineProof(Value, frozen=True, kw_only=True):
-    """The proof that a member has sealed one line. It has neither the patient's secret nor another line.
+    """Merkle inclusion proof of one entry in a checkpoint. It has neither the patient's secret nor another entry.
 
     Attributes:
-        name, patient: the texts behind the two digests of an EHR's line. ``name`` is None if the member withholds it.
-        index, count, path: the place of the line among the patient's lines in this seal.
-        key, previous, proof: the patient's entry in the hour's tree.
+        name, patient: the texts behind the two digests of an EHR's entry. ``name`` is None if the member withholds it.
+        index, count, path: the place of the entry among the patient's entries in this checkpoint.
+        key, previous, proof: the patient's leaf in the hour's tree.
     """
 
     kind: Literal["look"]
@@ -363,18 +363,18 @@ LINE_PROOF: Form[LineProof] = Form(LineProof, 1 << 17)
 
 
 class LogMismatchError(Exception):
-    """The lines that a member shows are not those that it has sealed."""
+    """The entries that a member shows are not those that it has checkpointed."""
 
     code = "log.mismatch"
 
 
 class CheckedLog(NamedTuple):
-    """The result of a check.
+    """The result of verifying a patient's entries.
 
     Attributes:
-        sealed: the lines that match a seal on the ledger, the newest seal first.
-        closed_ms: the time of a day's last seal that names no other lines of this patient; None if that is not proved.
-        kept_ms: the time of the oldest seal that the member has kept; None if it has deleted none.
+        sealed: the entries that match a checkpoint on the ledger, the newest checkpoint first.
+        closed_ms: the time of a day's last checkpoint that names no other entries of this patient; None if that is not
+        proved. kept_ms: the time of the oldest checkpoint that the member has kept; None if it has deleted none.
     """
 
     sealed: Sequence[SealedLines]
@@ -383,16 +383,16 @@ class CheckedLog(NamedTuple):
 
 
 def check_log(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]) -> CheckedLog:
-    """Check all pages of a patient's lines against the seals on the ledger. ``verify`` verifies a receipt.
+    """Check all pages of a patient's entries against the checkpoints on the ledger. ``verify`` verifies a receipt.
 
     Raises:
-        LogMismatchError: a line was changed, added or left out after its seal, or a proof is invalid.
+        LogMismatchError: an entry was changed, added or left out after its checkpoint, or a proof is invalid.
     """
     first, sealed = pages[0], [part for page in pages for part in page.sealed]
     secret, numbers = first.secret, [part.seal.number for part in sealed]
     if secret is None:
         if sealed:
-            raise LogMismatchError("the sealed lines come without the patient's secret")
+            raise LogMismatchError("the checkpointed entries came without the patient's secret")
         return CheckedLog((), None)
     kept_ms = verify_seal(first.member, first.kept_from, verify) if first.kept_from else None
     for part, following in zip(sealed, [*numbers[1:], None], strict=False):
@@ -407,21 +407,21 @@ def check_log(pages: Sequence[LogPage], verify: Callable[[bytes], Proven]) -> Ch
     newest = None if closing.newest is None else newest_value(closing.newest)
     _verify_entry(seal.number, closing.proof, newest_key(secret, seal.number), newest, seal.newest_root or b"")
     _require_listed(first, seal.number, closing.newest, next((each for each in numbers if each <= seal.number), None))
-    # Attack: a member hides all lines by showing a new secret, under which it has truly sealed nothing.
+    # Attack: a member hides all entries by showing a new secret, under which it has truly checkpointed nothing.
     return CheckedLog(sealed, closed_ms if sealed else None, kept_ms)
 
 
 def _require_listed(first: LogPage, seal: int, named: int | None, listed: int | None) -> None:
-    """Check that the list goes on with the seal that another seal names, unless that one was deleted for its age."""
+    """Check that the list continues with the checkpoint that another links to, unless that one has expired."""
     is_deleted = named is not None and first.kept_from is not None and named < first.kept_from.number
     if listed != (None if is_deleted else named):
-        raise LogMismatchError(f"seal {seal} names {_named(named)}, but the list has {_named(listed)}")
+        raise LogMismatchError(f"checkpoint {seal} links to {_named(named)}, but the list has {_named(listed)}")
 
 
 def prove_line(
     member: str, secret: bytes, part: SealedLines, index: int, name: DigestText | None, patient: DigestText | None
 ) -> LineProof:
-    """Return the proof of one of a patient's lines in a seal."""
+    """Return the proof of one of a patient's entries in a checkpoint."""
     seal, leaves = part.seal, _line_leaves(secret, part.seal.number, part.lines)
     line = ("look", 0, member, msgspec.structs.astuple(part.lines[index]), name, patient)
     place = (_line_salt(secret, seal.number, index), index, len(leaves), list_tree.inclusion_path(leaves, index))
@@ -430,19 +430,19 @@ def prove_line(
 
 
 def is_line_proof(data: bytes) -> bool:
-    """Tell whether a file begins like the proof of a line."""
+    """Tell whether a file begins like the proof of an entry."""
     return data[3:8] == b"\xa4look"
 
 
 def check_line(proof: LineProof, verify: Callable[[bytes], Proven]) -> int:
-    """Check the proof of one line. Return the time of its seal.
+    """Check the proof of one entry. Return the time of its checkpoint.
 
     Raises:
-        LogMismatchError: the member has not sealed this line.
+        LogMismatchError: the member has not checkpointed this entry.
     """
     line = Line.of_row(proof.line)
     if any(text and text.digest != digest for text, digest in ((proof.name, line.who), (proof.patient, line.name))):
-        raise LogMismatchError("the line has another name or another patient")
+        raise LogMismatchError("the entry does not match the name or the patient in its proof")
     try:
         root = list_tree.root_from_path(_line_leaf(proof.salt, line), proof.index, proof.count, proof.path)
     except ProofError as error:
@@ -452,17 +452,19 @@ def check_line(proof: LineProof, verify: Callable[[bytes], Proven]) -> int:
 
 
 def verify_seal(member: str, seal: Seal, verify: Callable[[bytes], Proven]) -> int:
-    """Check that the member has put a seal on the ledger. Return the time of its block.
+    """Check that the member has put a checkpoint on the ledger. Return the time of its block.
 
     Raises:
-        LogMismatchError: the seal's receipt does not show this.
+        LogMismatchError: the checkpoint's receipt does not show this.
     """
     try:
         proven = verify(seal.receipt or b"")
     except ReceiptError as error:
-        raise LogMismatchError(f"the receipt of seal {seal.number} is invalid: {error}") from None
+        raise LogMismatchError(f"the receipt of checkpoint {seal.number} is invalid: {error}") from None
     if proven.outcome.code != "ok" or LogSealed(member, seal.number, seal.root) not in proven.outcome.events:
-        raise LogMismatchError(f"the receipt does not show that {member} has put this root into seal {seal.number}")
+        raise LogMismatchError(
+            f"the receipt does not show that {member} has put this root into checkpoint {seal.number}"
+        )
     return proven.header.time_ms
 
 
@@ -470,16 +472,16 @@ def _verify_entry(number: int, proof: bytes, key: bytes, value: bytes | None, ro
     try:
         verify_state_proof(STATE_PROOF.decode(proof), key, value, root)
     except (DecodeError, ProofError):
-        raise LogMismatchError(f"a line does not match seal {number}") from None
+        raise LogMismatchError(f"an entry does not match checkpoint {number}") from None
 
 
 def _named(seal: int | None) -> str:
-    return "no further lines" if seal is None else f"lines of seal {seal}"
+    return "no further entries" if seal is None else f"entries of checkpoint {seal}"
 
 
 # --- A patient's one list of accesses ---------------------------------------------------------------------------------
-# An entry is a line of a trail, as ``GET /v1/accesses`` has it, or a line of a hospital's own log. ``origin`` says
-# which (docs/spec/access-log.md). node/web/js/looks.js folds entries in the same way.
+# A list item is an audit trail entry, as ``GET /v1/accesses`` has it, or an access log entry. ``origin`` says which
+# (docs/spec/access-log.md). node/web/js/looks.js groups items in the same way.
 
 
 LEDGER, EHR, REPEAT = "ledger", "ehr", "repeat"
@@ -503,12 +505,12 @@ class Row(NamedTuple):
 
 
 def pass_message(chain_id: bytes, member: str, patient: str, until_s: int) -> bytes:
-    """Return what a patient or a delegate signs to let a member's node fetch the patient's lines from other members."""
+    """Return what a patient or a delegate signs to let a member fetch the patient's entries from other members."""
     return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
 
 
 def entry_of(line: Line, seal: int | None, name: str | None, role: str) -> Entry:
-    """Return the entry for a masked line, without the fields that say whose log has it."""
+    """Return the list item for a masked entry, without the fields that say whose log has it."""
     time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=min(line.time_ms, TIME_MS_MAX))
     entry: Entry = {
         "origin": REPEAT if line.source == OWN_SOURCE else EHR,
@@ -527,7 +529,7 @@ def entry_of(line: Line, seal: int | None, name: str | None, role: str) -> Entry
 
 
 def is_access(line: Mapping[str, Any]) -> bool:
-    """Tell whether a line of a trail says that somebody saw, or tried to see, a patient's data."""
+    """Tell whether an entry of a trail says that somebody saw, or tried to see, a patient's data."""
     return line["action"] in _ACTIONS
 
 
@@ -546,7 +548,7 @@ def fold(entries: Iterable[Entry], day_of: Callable[[str], str]) -> list[Row]:
         folded = fold_of(each)
         same = _same_read(each, reads) if each["origin"] == EHR and not folded else None
         head = same or each
-        # The digest of a person differs between two numbers of one patient.
+        # The digest of a person differs between two MRNs of one patient.
         who = _person(head) if head["origin"] == EHR and head["actor_name"] else head["actor"]
         day = day_of(head["time"])
         row = rows.setdefault((day, folded, who), Row(day, folded, []))
@@ -555,7 +557,7 @@ def fold(entries: Iterable[Entry], day_of: Callable[[str], str]) -> list[Row]:
 
 
 def with_marks(entries: Iterable[Entry]) -> list[Entry]:
-    """Move each mark into the entry that it calls mistaken, as ``mistaken``. One mark covers one of equal lines."""
+    """Move each mark into the entry that it calls mistaken, as ``mistaken``. One mark covers one of equal entries."""
     marks, others = defaultdict[tuple[str, str], list[Entry]](list), list[Entry]()
     for each in entries:
         if each["origin"] == EHR and each["action"] == MARK and each["source"].endswith(OFFICES_SOURCE):
@@ -571,7 +573,7 @@ def with_marks(entries: Iterable[Entry]) -> list[Entry]:
 
 
 def fold_of(entry: Entry) -> str | None:
-    """Return where a list folds an entry of a program or of a ward list; None for all others."""
+    """Return the collapsed group for an item of a program or of a ward list; None for all others."""
     if entry["origin"] != EHR:
         return None
     return "programs" if entry["actor_role"] == PROGRAM else "lists" if entry["what"] == LIST else None

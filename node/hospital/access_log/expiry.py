@@ -16,7 +16,7 @@ EVERY_S = 3600.0
 
 
 class LogExpiry(SingleJob):
-    """Looks for old months each hour."""
+    """Deletes months past the retention period, once an hour."""
 
     name = "log_expiry"
     follows_blocks = False

@@ -1,4 +1,4 @@
-"""Reads the files that a hospital's systems export for its own log.
+"""Reads the files that a hospital's systems export for its access log.
 
 Accesses come as FHIR AuditEvents, ATNA audit messages, or tables. The privacy officer's lists of staff, patients and
 encounters come as tables too.
@@ -75,13 +75,13 @@ class Delivery:
         """Yield each event, or why it is refused.
 
         Raises:
-            FormError: the rest cannot be read.
+            UnreadableInputError: the rest cannot be read.
         """
         texts = self._texts()
         head = next(texts, "")
         texts, start = chain([head], texts), head.lstrip()[:1]
         if not start:
-            raise FormError("it is empty")
+            raise FormError("the input is empty")
         is_table, has_xml = bool(self._source.columns), _OPENING.search(head)
         if start in "{[" and (_JSON.search(head) or not (is_table or has_xml)):
             yield from self._json_lines(_lines(texts)) if _is_ndjson(head) else self._json(_JsonText(texts))
@@ -201,7 +201,7 @@ def _attempt(read: Callable[..., Event], *arguments: Any) -> Event | EventError:
     except EventError as error:
         return error
     except (RecursionError, UnicodeEncodeError):
-        return EventError("event", "it is nested too deeply, or contains half a character")
+        return EventError("event", "it is nested too deeply, or contains an unpaired Unicode surrogate")
 
 
 def _too_long() -> FormError:
@@ -378,7 +378,7 @@ def _read_table(lines: Iterator[str], source: LogSource) -> Iterator[Found]:
     """Yield the event of each row below the header.
 
     Raises:
-        FormError: no header has the source's columns.
+        UnreadableInputError: no header has the source's columns.
     """
     head = list(islice(lines, _HEADER_LINES_MAX))
     start, delimiter, header = _find_header(head, source)
@@ -401,7 +401,7 @@ def read_fields(
     Return the column of each field that has one, and the rows.
 
     Raises:
-        FormError: no header has the required fields.
+        UnreadableInputError: no header has the required fields.
     """
     head, tried = list(islice(lines, _HEADER_LINES_MAX)), []
     for start, line in enumerate(head):
@@ -545,7 +545,7 @@ def _event_of_row(values: Mapping[str, str], titles: Mapping[str, str], source: 
     patient = number_of(values["patient"], source, titles["patient"])
     time_ms, doubt = read_time(values["time"], source, titles["time"])
     if not values["who"]:
-        raise EventError(titles["who"], "it does not say who has accessed the data")
+        raise EventError(titles["who"], "the user id is missing")
     stated, outcome = values.get("act", ""), values.get("outcome", "").casefold()
     act = _act_of_word(stated) if stated else "read"
     if not source.failed and outcome not in _OK | _FAILED:
@@ -645,7 +645,7 @@ def _employee(values: Cells, source: LogSource, today: date) -> Employee:
 def _listed_patient(values: Cells, source: LogSource, today: date) -> ListedPatient:
     number, person = _number(values, "number", source), _person(values, source, today)
     if not person.name or "|" not in number:
-        raise EventError("name", "the row needs the hospital's number and a name")
+        raise EventError("name", "the row needs an MRN and a name")
     return ListedPatient(number, person)
 
 
@@ -704,7 +704,7 @@ def _born(text: str, source: LogSource, today: date) -> str:
     if len(days) == 2 and days[0][:4] == days[1][:4] and source.date_order in ("dmy", "mdy"):
         return days[source.date_order == "mdy"]
     if len(days) != 1:
-        unclear = "it has several meanings; write the year in full, and give --date-order"
+        unclear = "the date is ambiguous; write the year in full, and give --date-order"
         raise EventError("born", unclear if days else "this is not a possible birth date")
     return days[0]
 
@@ -715,7 +715,7 @@ KINDS = {
         ("id",),
         ("family", "name", "department"),
         _employee,
-        {"department": "no department's encounters explain a look"},
+        {"department": "no department's encounters explain an access"},
     ),
     "patients": Kind(
         {"number": f"{_NUMBER},number,nummer,id", **_PERSON}, ("number",), ("family", "name"), _listed_patient, {}

@@ -1,4 +1,4 @@
-"""Turns the events of a hospital's systems into lines, and counts what happened to them.
+"""Turns the events of a hospital's systems into entries, and counts what happened to them.
 
 ``formats`` reads the events from files and requests.
 """
@@ -25,7 +25,7 @@ from node.hospital.access_log.entries import AHEAD_MAX_MS, LIST, Access, Gap, Im
 TEXT_CHARS_MAX = 200
 NUMBER_CHARS_MAX = 512
 PATIENT_IDS = "Patient"
-"""As a source's ``system``: its numbers are the ids of Patient resources."""
+"""As a source's ``system``: its patient identifiers are the ids of Patient resources."""
 ACTS = {"C": "create", "R": "read", "U": "update", "D": "delete"}
 """The action codes that FHIR and ATNA share."""
 
@@ -93,9 +93,9 @@ Found = tuple[str, Event | EventError]
 
 
 def clean(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
-    """Return a text on one line, without control characters, and cut to a length.
+    """Return a text without newlines, without control characters, and cut to a length.
 
-    Attack: a name with right-to-left marks or terminal codes makes a line look like another person's.
+    Attack: a name with right-to-left marks or terminal codes makes an entry resemble another person's.
     """
     if not (text.isascii() and text.isprintable()):
         spaced = " ".join(text.split())[: 4 * chars_max]
@@ -132,7 +132,7 @@ def _system_of(stated: str, source: LogSource) -> str:
 def number_of(text: str, source: LogSource, element: str, system: str = "") -> str:
     """Return a patient's id in the log: ``system|value``, or a DID.
 
-    The text may be a plain number, ``system|value``, a FHIR reference, or an HL7 identifier (``7^^^&1.2.3&ISO``).
+    The text may be a plain MRN, ``system|value``, a FHIR reference, or an HL7 identifier (``7^^^&1.2.3&ISO``).
 
     Raises:
         EventError: it is unreadable, or its system is not known.
@@ -141,23 +141,23 @@ def number_of(text: str, source: LogSource, element: str, system: str = "") -> s
     if value.startswith("did:") and is_did(value):
         return value
     system = _system_of(system or stated, source)
-    # Two systems may use one number for different patients, so a guess could show a line to the wrong patient.
+    # Two systems may use one MRN for different patients, so a guess could show an entry to the wrong patient.
     if not (system := system or source.system):
-        raise EventError(element, "the patient's number has no system; set system in this source's settings")
+        raise EventError(element, "the MRN has no identifier system; set system in this source's settings")
     if not value or len(system) + len(value) >= NUMBER_CHARS_MAX:
-        raise EventError(element, f"the patient's number is empty, or longer than {NUMBER_CHARS_MAX} characters")
+        raise EventError(element, f"the MRN is empty, or longer than {NUMBER_CHARS_MAX} characters")
     return f"{'' if system == PATIENT_IDS else clean(system, NUMBER_CHARS_MAX)}|{value}"
 
 
 def _split_number(text: str, source: LogSource) -> tuple[str, str]:
-    """Return the system that a number states, and its value."""
+    """Return the system that an identifier states, and its value."""
     text = clean(text, NUMBER_CHARS_MAX + 1)
     if found := _REFERENCE.fullmatch(text):
         return PATIENT_IDS, found[1]
     if found := _SEARCH.fullmatch(text):
         text = clean(unquote(found[1]), NUMBER_CHARS_MAX + 1)
     if "^" in text:
-        # After a tilde, other numbers of the same patient follow.
+        # After a tilde, other identifiers of the same patient follow.
         return own_number([_split_hl7_number(each) for each in text.split("~") if each], source)
     system, _, value = text.rpartition("|")
     return system, value
@@ -304,7 +304,7 @@ def _in_zone(time: datetime, stated: str, zone: str) -> tuple[datetime, str]:
     return earlier, TWICE if difference > 0 else SKIPPED if difference < 0 else ""
 
 
-# --- From events to lines ---------------------------------------------------------------------------------------------
+# --- From events to entries -------------------------------------------------------------------------------------------
 
 
 LINES, EVENTS, MESSAGES = "/v1/audit/lines", "/v1/audit/events", "/v1/audit/messages"
@@ -317,14 +317,14 @@ AHEAD = "times in the future; compare the source's clock and time zone"
 UNPLACED = "they name data but no patient, and their id is not that of exactly one record from this source"
 _KINDS_MAX = 50
 _NAMES_MAX = 5
-"""How many numbers or records of one event are looked up."""
+"""How many MRNs or records of one event are looked up."""
 _CLOCK_SLACK_MS = 10 * 60_000
 
 Result = Literal["taken", "repeated", "ignored", "unplaced"]
 Store = Callable[[Sequence[Access]], Sequence[bool]]
 """Stores accesses, and tells which ones were new."""
 Owners = Callable[[Sequence[str]], Mapping[str, str]]
-"""Returns the patients' DIDs for those hospital numbers and references to records that the node knows."""
+"""Returns the patients' DIDs for those MRNs and references to records that the node knows."""
 
 
 class Refusal(msgspec.Struct):
@@ -341,9 +341,9 @@ class Report(msgspec.Struct, kw_only=True):
     """What happened to the events of a delivery.
 
     Attributes:
-        taken, repeated, ignored, refused: events with a new line, without one, about no patient, and with a flaw.
-        unplaced: by their kind of data, the events whose patient was not found. They give no line.
-        lines: the new lines. An event gives one for each of its patients.
+        taken, repeated, ignored, refused: events with a new entry, without one, about no patient, and with a flaw.
+        unplaced: by their kind of data, the events whose patient was not found. They give no entry.
+        lines: the new entries. An event gives one for each of its patients.
         doubts: how many events needed each assumption.
     """
 
@@ -369,7 +369,7 @@ def add_report(total: Report, report: Report, name: str) -> None:
 
 
 class Receipt(msgspec.Struct):
-    """The node's answer to a request with events. ``results`` has one item for each event, in their order."""
+    """The node's response to a request with events. ``results`` has one item for each event, in their order."""
 
     report: Report
     results: list[Result | Refusal]
@@ -377,7 +377,7 @@ class Receipt(msgspec.Struct):
 
 
 class Batch(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """Lines that a command has read from a file. In a dry run, the node only compares them with its log."""
+    """Entries that a command has read from a file. In a dry run, the node only compares them with its log."""
 
     accesses: Annotated[list[Access], msgspec.Meta(max_length=BATCH_LINES + PATIENTS_MAX)]
     dry_run: bool = False
@@ -385,7 +385,7 @@ class Batch(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class OwnersQuestion(msgspec.Struct, forbid_unknown_fields=True):
-    """Hospital numbers, and references to records as a ``source`` writes them."""
+    """A request for the patients behind MRNs and record references, as the log source writes them."""
 
     source: Annotated[str, msgspec.Meta(max_length=64)]
     names: Annotated[list[str], msgspec.Meta(max_length=BATCH_LINES * _NAMES_MAX)]
@@ -393,7 +393,7 @@ class OwnersQuestion(msgspec.Struct, forbid_unknown_fields=True):
 
 QUEUE_KEY, GAPS = "/v1/audit/queue-key", "/v1/audit/gaps"
 QUEUED = b"atna"
-"""The subject of a message that the gateway has sealed to the member's encryption key."""
+"""The subject of a message that the gateway has encrypted to the member's encryption key."""
 
 
 class Messages(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -418,7 +418,7 @@ class QueueKey(msgspec.Struct):
 
 
 class Intake:
-    """Takes the events of one delivery. Nothing is certain to be stored before ``take`` returns."""
+    """Ingests the events of one file or request. Nothing is certain to be stored before ``ingest`` returns."""
 
     def __init__(
         self,
@@ -429,7 +429,7 @@ class Intake:
         *,
         keeps_results: bool = False,
     ) -> None:
-        """Give the lines the name of their ``source``."""
+        """Give the entries the name of their ``source``."""
         self._owners = owners
         self._pending: list[Found] = []
         self._source = source
@@ -445,7 +445,7 @@ class Intake:
         self.results: list[Result | Refusal] = []
 
     def take(self, events: Iterable[Found]) -> None:
-        """Take events. If they end with an error, those before it are stored."""
+        """Ingest events. If they end with an error, those before it are stored."""
         try:
             for found in events:
                 self._pending.append(found)
@@ -491,7 +491,7 @@ class Intake:
         if len(patients) > PATIENTS_MAX:
             raise EventError("patient", f"the event names more than {PATIENTS_MAX} patients")
         if not (who := clean(event.who)):
-            raise EventError("who", "it does not say who has accessed the data")
+            raise EventError("who", "the user id is missing")
         for doubt in filter(None, (event.doubt, AHEAD if ahead_ms > _CLOCK_SLACK_MS else "")):
             self.report.doubts[doubt] = self.report.doubts.get(doubt, 0) + 1
         if event.mark is not None:
@@ -543,16 +543,16 @@ class Intake:
 
 
 def _names_to_look_up(event: Event) -> Sequence[str]:
-    """Return an event's records if it names no patient, or its numbers if they may be one person's."""
+    """Return an event's records if it names no patient, or its MRNs if they may be one person's."""
     names = event.patients or event.records
     if len(names) > _NAMES_MAX or len(event.patients) == 1:
         return ()
-    # Two numbers of one system are a list, even if their patients were merged later.
+    # Two MRNs of one system are a list, even if their patients were merged later.
     return names if len({each.rpartition("|")[0] for each in event.patients}) == len(event.patients) else ()
 
 
 def _placed(event: Event, owners: Mapping[str, str]) -> Event:
-    """Give an event its one patient, if the node knows whose numbers or records it names."""
+    """Give an event its one patient, if the node knows whose MRNs or records it names."""
     found = {owners.get(name) for name in _names_to_look_up(event)}
     if len(found) != 1 or (owner := found.pop()) is None:
         return event

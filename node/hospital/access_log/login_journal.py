@@ -1,7 +1,7 @@
-"""Defines and reads the journals of logins: who has logged in, and who had a call signed for an office.
+"""Defines and reads the journals of logins: who has logged in, and who had a transaction signed in a staff role.
 
 Both have one line of JSON for each entry, in monthly files. ``node.hospital.sso.people`` writes them. An entry is
-sealed to the member's encryption key. Release 0.5.0 wrote plain entries, and readers accept both forms.
+encrypted to the member's encryption key. Release 0.5.0 wrote plain entries, and readers accept both forms.
 """
 
 import logging
@@ -41,7 +41,7 @@ class TokenClaims(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proof(msgspec.Struct, frozen=True, kw_only=True):
-    """One line. ``login`` and ``key`` are hexadecimal; ``said`` is the text of a JSON object (``TokenClaims``)."""
+    """The proof of one login. ``login`` and ``key`` are hexadecimal; ``said`` is ``TokenClaims`` as JSON text."""
 
     login: str
     key: str
@@ -54,7 +54,7 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def find_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) -> Proof | None:
-    """Return the proof of a login on the ledger; None if the files do not have it, or these secrets do not open it."""
+    """Return the proof of a login on the ledger; None if the files lack it, or these secrets do not decrypt it."""
     sought = login.hex().encode()
     for path in sorted(folder.glob(FILES), reverse=True):
         with path.open("rb") as file:
@@ -68,15 +68,15 @@ def find_proof(folder: Path, login: bytes, encryption_secrets: Sequence[bytes]) 
     return None
 
 
-# --- Calls that were signed for an office -----------------------------------------------------------------------------
-# Who had the member's key sign a call, at the desk or as a privacy officer.
+# --- Transactions that were signed for a staff role -------------------------------------------------------------------
+# Who had the member's key sign a transaction, at the registration desk or as a privacy officer.
 
 
 JOURNAL = "offices"
 
 
 class Signature(msgspec.Struct, frozen=True, kw_only=True):
-    """A call that the member's key has signed for an office: one line of ``offices-YYYY-MM.jsonl``.
+    """A transaction that the member's key has signed for a staff role: one line of ``offices-YYYY-MM.jsonl``.
 
     ``sub`` and ``name`` come from the provider. ``login`` is the digest of the login's proof.
     """
@@ -98,7 +98,7 @@ def journal_path(folder: Path, journal: str, time_s: int) -> Path:
 def signatures_since(folder: Path, since_s: int, encryption_secrets: Sequence[bytes]) -> list[Signature]:
     """Return the signatures after a time, the oldest first. This blocks on the disk.
 
-    One that does not open keeps its place and time, and its texts are ``DAMAGED``.
+    One that does not decrypt keeps its place and time, and its texts are ``DAMAGED``.
     """
     found, first = list[Signature](), journal_path(folder, JOURNAL, since_s)
     for path in sorted(path for path in folder.glob(f"{JOURNAL}-*.jsonl") if path >= first):
@@ -117,7 +117,7 @@ def _damaged(time_s: int) -> Signature:
     return Signature(time_s=time_s, **texts)
 
 
-# --- Sealing ----------------------------------------------------------------------------------------------------------
+# --- Encryption -------------------------------------------------------------------------------------------------------
 
 
 _SUBJECT = b"journal"
@@ -132,7 +132,7 @@ class _Envelope(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def sealed_line(line: bytes, encryption_key: bytes) -> bytes:
-    """Return the JSON of an entry as it is stored."""
+    """Encrypt an entry's JSON for storage. An encrypted entry is returned unchanged."""
     try:
         envelope = msgspec.json.decode(line, type=_Envelope)
     except ValueError:
@@ -144,13 +144,13 @@ def sealed_line(line: bytes, encryption_key: bytes) -> bytes:
 
 
 def opened_line(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
-    """Return the entry in a line. Return the line itself if it is plain, or does not open."""
+    """Return the entry in a line. Return the line itself if it is plain, or does not decrypt."""
     try:
         sealed = msgspec.json.decode(line, type=_Envelope).sealed
         return open_at_rest(encryption_secrets, sealed, _SUBJECT) if sealed else line
     except SealError:
         if encryption_secrets:
-            log.error("an entry in a journal of logins does not open; restore its file from a backup")
+            log.error("an entry in a login journal cannot be decrypted; restore its file from a backup")
     except ValueError:
         pass  # It was cut off.
     return line
@@ -169,12 +169,12 @@ def is_intact(line: bytes, encryption_secrets: Sequence[bytes]) -> bool:
 
 
 def seal_journals(folder: Path, encryption_key: bytes) -> None:
-    """Seal all plain entries."""
+    """Encrypt all plain entries."""
     for path in folder.glob("*.jsonl"):
         rewrite_lines(path, lambda line: sealed_line(line, encryption_key))
 
 
 def unseal_journals(folder: Path, encryption_secrets: Sequence[bytes]) -> None:
-    """Make all entries plain, for release 0.5.0."""
+    """Decrypt all entries, for release 0.5.0."""
     for path in folder.glob("*.jsonl"):
         rewrite_lines(path, lambda line: opened_line(line, encryption_secrets))

@@ -1,6 +1,6 @@
-"""Writes lines into a patient's list about other files: reads in a wrong one, and one that may be theirs.
+"""Logs notices for a patient: reads of their records in a wrong chart, and a chart that may be theirs.
 
-They have the form of an office's look, so that programs of 0.5.0 and 0.6.0 show and verify them.
+They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,7 +17,7 @@ from node.ledger.views.trail import outcomes_of
 
 
 class FileNotices:
-    """Adds such lines to this member's own log. Its methods block, and raise ``LogError`` if they store nothing."""
+    """Adds such entries to the access log. Methods block, and raise ``AccessLogError`` if they store nothing."""
 
     def __init__(self, context: MemberContext, own_log: OwnLog, staff: Staff) -> None:
         """Take names from ``staff``."""
@@ -26,16 +26,16 @@ class FileNotices:
         self._staff = staff
 
     def of_namesake(self, patient: bytes, member: str) -> None:
-        """Tell a patient that a member has a file without a key that fits their name and birth date."""
+        """Tell a patient that a member has an unclaimed chart that matches their name and birth date."""
         name, what = self._staff.of(member).hospital or member, "name on a file without a key, which may be yours"
         self._add(patient, [(_line(self._context.wall_ms(), member, name, OTHER_FILE, what, ""), "")])
 
     def of_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
-        """Tell a patient of each read of a record of theirs in another patient's file. A repetition adds nothing."""
+        """Tell a patient of each read of a record of theirs in another patient's chart. A repetition adds nothing."""
         self._add(patient, [each for version in versions for each in self._reads(version)])
 
     def _reads(self, record: bytes) -> Iterator[tuple[Line, str]]:
-        """Yield a line for each time that a record was served, with the reader's role."""
+        """Yield an entry for each time that a record was served, with the reader's role."""
         ledger, what = self._context.ledger, "record, while it was in another file"
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
         for _, _, time_ms, outcome in outcomes_of(ledger, record, ledger.head.height, after=after):

@@ -1,4 +1,4 @@
-"""Answers the privacy officer's questions, and signs their reviews. Everything here blocks on the disk."""
+"""Runs the privacy officer's queries, and signs their reviews. Everything here blocks on the disk."""
 
 import re
 from collections import Counter, defaultdict
@@ -61,7 +61,7 @@ from storage.ledger import Ledger
 T = TypeVar("T")
 
 
-# --- Questions --------------------------------------------------------------------------------------------------------
+# --- Queries ----------------------------------------------------------------------------------------------------------
 # All methods block on the disk.
 
 
@@ -73,14 +73,14 @@ _ON_LEDGER = {"read": "", "emergency": "", "list-records": "list of records"}
 
 
 class Patient(NamedTuple):
-    """A patient as the hospital knows them. ``ids`` has the DID, if any, and all numbers; none if forgotten."""
+    """A patient as the hospital knows them. ``ids`` has the DID, if any, and all MRNs; none if forgotten."""
 
     ids: tuple[str, ...]
     person: Demographics
 
     @property
     def shown(self) -> KnownPatient:
-        """The patient in an answer."""
+        """The patient as a response shows them."""
         numbers = sorted((each for each in self.ids if "|" in each), key=lambda each: each.startswith("|"))
         did = next((each for each in self.ids if "|" not in each), None)
         return KnownPatient(
@@ -95,7 +95,7 @@ class Patient(NamedTuple):
 
 
 class Look(NamedTuple):
-    """A visit, with what is compared of it. ``number`` is the patient's in the log.
+    """A user's daily access to a patient, with its features. ``number`` is the patient's row id.
 
     ``reasons`` put it on the list of unusual accesses. ``stays`` name their departments as the table of staff does.
     """
@@ -109,25 +109,25 @@ class Look(NamedTuple):
 
     @property
     def id(self) -> str:
-        """The name of this look in lists and reviews. It changes if a later access joins the visit."""
+        """The id of this daily access in lists and reviews. It changes if a later access joins it."""
         return sha256(f"{self.number} {self.visit.last_ms} {self.visit.account.key}".encode()).hexdigest()[:10]
 
 
 class OpenCase(NamedTuple):
-    """A case with its looks, the oldest first. Their reasons are those of the case."""
+    """A case with its accesses, the oldest first. Their reasons are those of the case."""
 
     case: Case
     looks: Sequence[Look]
 
     @property
     def id(self) -> str:
-        """The name of this case. It changes with its looks, so that no verdict covers one that nobody has seen."""
+        """The id of this case. It changes with its accesses, so that no verdict covers one that nobody has seen."""
         return "c" + sha256(" ".join(each.id for each in self.looks).encode()).hexdigest()[:9]
 
 
 @dataclass
 class Tally:
-    """What a search for unusual accesses has seen. ``gaps`` counts the visits for which some data was missing."""
+    """The counts of a search for unusual accesses. ``gaps`` counts the daily accesses for which data was missing."""
 
     visits: int = 0
     explained: int = 0
@@ -149,7 +149,7 @@ class AffectedPatient:
     kinds: set[str] = field(default_factory=set)
 
     def add(self, visit: Visit) -> None:
-        """Count a visit's successful accesses."""
+        """Add one day's successful accesses."""
         self.first_ms, self.last_ms = min(self.first_ms, visit.first_ms), max(self.last_ms, visit.last_ms)
         self.accesses += visit.count - visit.failed
         self.acts |= visit.acts
@@ -157,10 +157,10 @@ class AffectedPatient:
 
 
 class Inquiry:
-    """Answers the questions of one member's officers from its own log, its tables, and the ledger."""
+    """Runs the queries of one member's privacy officers against its access log, its tables, and the ledger."""
 
     def __init__(self, member: str, log: OwnLog, names: PatientNames, staff: Staff, ledger: Ledger, zone: Zone) -> None:
-        """Use a node's parts. Days are those of the hospital's ``zone``."""
+        """Use a node's components. Days are those of the hospital's ``zone``."""
         self._zone = zone
         self._member = member
         self._log = log
@@ -170,16 +170,16 @@ class Inquiry:
 
     @property
     def additions(self) -> int:
-        """A number that changes when lines, rows of tables or names arrive."""
+        """A counter that changes when entries, rows of tables or names arrive."""
         return self._log.additions + self._names.additions
 
     @property
     def removals(self) -> int:
-        """A number that changes when a patient is forgotten, or a line is marked or deleted."""
+        """A counter that changes when a patient is forgotten, or an entry is marked or deleted."""
         return self._log.removals + self._names.removals
 
     def patient(self, patient: str) -> Patient:
-        """Return who has a DID or a hospital number."""
+        """Return who has a DID or an MRN."""
         if not patient:
             return Patient((), Demographics())
         found = self._names.by_number(patient) if "|" in patient else self._names.by_did(parse_did(patient))
@@ -188,7 +188,7 @@ class Inquiry:
         return Patient((*([encode_did(found.did)] if found.did else ()), *found.numbers), found.person)
 
     def find_patients(self, text: str, birth_dates: Collection[str]) -> list[Patient]:
-        """Return the patients with a complaint's number, a hospital number, a DID, a transaction or a name."""
+        """Return the patients with a complaint's number, an MRN, a DID, a transaction or a name."""
         complaint = self._log.complaint(text)
         ids = [complaint[0]] if complaint else []
         ids += [each.number for each in self._names.by_typed_number(text)] + self._log.ids_like(text)
@@ -217,7 +217,7 @@ class Inquiry:
         return patients
 
     def accounts(self) -> list[Account]:
-        """Return everybody who has a line in the log, and the practitioners on this member's staff list."""
+        """Return everybody who has an entry in the log, and the practitioners on this member's staff list."""
         names = {plain_id(each.id): each.person.name for each in self._log.employees()}
         logged = self._log.staff()
         dids = [did for did, _ in self._staff.of(self._member).names]
@@ -256,11 +256,11 @@ class Inquiry:
         return list(dict.fromkeys([*found, *others]))
 
     def unusual(self, scope: Scope, tally: Tally) -> Iterator[Look]:
-        """Yield the visits in the hospital's own systems that no treatment explains, and that have a reason."""
+        """Yield the daily accesses in the hospital's systems that have a reason, and that no treatment explains."""
         return (each for each in self._looks(scope, tally, with_treated=False) if each.reasons)
 
     def cases(self, scope: Scope, tally: Tally) -> tuple[list[OpenCase], list[Service]]:
-        """Return the cases among the visits in the hospital's own systems, and the service departments."""
+        """Return the cases among the daily accesses in the hospital's own systems, and the service departments."""
         looks = list(self._looks(scope, tally, with_treated=True))
         cases, services = find_cases([each.contact for each in looks])
         listed = ((case, [looks[at]._replace(reasons=why) for at, why in case.looks.items()]) for case in cases)
@@ -279,7 +279,7 @@ class Inquiry:
                     tally.gaps["forgotten"] += len(visits)
                     continue
                 treatments = reader.treatments([patient_id])
-                # Most visits end here, before the patient's name is read from its sealed rows.
+                # Most daily accesses end here, before the patient's name is read from its encrypted rows.
                 left = visits if with_treated else _unexplained(visits, directory, treatments)
                 tally.explained += len(visits) - len(left)
                 if left:
@@ -356,13 +356,13 @@ def _by_name(patient: Patient) -> tuple[object, ...]:
 
 
 def kind_of(what: str) -> str:
-    """Return the kind of data that a line names: ``Observation`` for ``Observation/5``."""
+    """Return the kind of data that an entry names: ``Observation`` for ``Observation/5``."""
     found = _RESOURCE.fullmatch(what)
     return found[1] if found else what
 
 
 def points_of(look: Look) -> int:
-    """Return how unusual a look is."""
+    """Return how unusual an access is."""
     return sum(POINTS[each] for each in look.reasons)
 
 
@@ -379,7 +379,7 @@ def _is_treated(visit: Visit, staffer: Staffer, treatments: Sequence[Treatment])
 
 
 class _Comparison:
-    """Compares visits with the tables of staff and encounters, and counts what was missing for that."""
+    """Compares daily accesses with the tables of staff and encounters, and counts what was missing for that."""
 
     def __init__(self, directory: Directory, encounters: EncounterState | None, zone: Zone, tally: Tally) -> None:
         self.directory = directory
@@ -389,7 +389,7 @@ class _Comparison:
         self._group = cache(directory.group)
 
     def looks(self, number: int, patient: Patient, stays: list[Treatment], visits: list[Visit]) -> Iterator[Look]:
-        """Yield the look for each visit to one patient."""
+        """Assess each daily access to one patient."""
         directory, tally, traits = self.directory, self._tally, traits_in(patient.person)
         employee = directory.employee(traits, patient.ids)
         shown = [each._replace(department=directory.title(each.department)) for each in stays]
@@ -424,7 +424,7 @@ class _Comparison:
         if _is_treated(visit, staffer, stays):
             tie = Tie.TREATS
         elif visit.account.source.endswith(OFFICES_SOURCE):
-            gaps = []  # Offices treat nobody, and their logins are rarely in the table of staff.
+            gaps = []  # These roles treat nobody, and their logins are rarely in the staff table.
         elif encounters is None:
             gaps.append("no-encounters")
         elif not (staffer.departments or encounters.name_staff):
@@ -443,7 +443,7 @@ def _name_words(name: str) -> frozenset[str]:
 
 
 # --- Reviews ----------------------------------------------------------------------------------------------------------
-# Reviews, and the notes of an officer's own looks, are lines of the hospital's own log. So the next seal covers them.
+# Reviews, and the officers' own queries, are entries of the hospital's access log. So the next checkpoint covers them.
 # The member's service key signs a review, and each review has the digest of the one before. A review has only salted
 # digests of its verdicts: they can be deleted when a patient is forgotten, and the review stays valid.
 
@@ -452,7 +452,7 @@ _LISTS_SEARCHED = 2000
 
 
 class Officer(msgspec.Struct, frozen=True):
-    """Who acts. Unless they have logged in at the hospital, the operator's socket has only stated the name."""
+    """The acting officer. Without a hospital login, the operator's socket has only stated the name."""
 
     id: str
     name: str
@@ -465,7 +465,7 @@ class Officer(msgspec.Struct, frozen=True):
 
 
 class Note(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What an officer has looked at. ``patients`` are numbers in the log, so the note names no forgotten patient."""
+    """What an officer has queried. ``patients`` are row ids, so the entry names no forgotten patient."""
 
     officer: Officer
     patients: tuple[int, ...] = ()
@@ -476,7 +476,7 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """A verdict, with the look as the list showed it."""
+    """A verdict, with the access as the list showed it."""
 
     judged: Judgement
     account: Account
@@ -488,12 +488,12 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Review(msgspec.Struct, frozen=True, kw_only=True):
-    """What is signed.
+    """The signed content of a privacy officer's review.
 
     Attributes:
-        list_id, listed_ms, listed, gaps: the list's id and time, its number of looks, and what was not checked.
-        newest_ms: the time of the newest line in the log.
-        findings: for each verdict the id of the look, the patient's number in the log, and the digest.
+        list_id, listed_ms, listed, gaps: the list's id and time, its number of accesses, and what was not checked.
+        newest_ms: the time of the newest entry in the log.
+        findings: for each verdict the id of the access, the patient's row id, and the digest.
     """
 
     number: int
@@ -512,7 +512,7 @@ class Review(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LoggedReview(NamedTuple):
-    """A review as the log has it. ``review`` is None if its line cannot be read."""
+    """A review as the log has it. ``review`` is None if its entry cannot be read."""
 
     review: Review | None
     stored: StoredLine
@@ -524,7 +524,7 @@ class LoggedReview(NamedTuple):
 
 
 class Reviews:
-    """The reviews and notes of one member."""
+    """Signs, stores and verifies one member's reviews, and logs its privacy officers' activity."""
 
     def __init__(self, log: OwnLog, custodian: Custodian, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
         """Sign as ``custodian``."""
@@ -535,7 +535,7 @@ class Reviews:
         self._signing = Lock()
 
     def note(self, act: str, note: Note) -> str:
-        """Store an officer's look before it is answered. Return its id."""
+        """Log an officer's query before the node responds. Return the entry's id."""
         now_ms, who = self._wall_ms(), note.officer
         line = Line(
             time_ms=now_ms,
@@ -551,12 +551,12 @@ class Reviews:
         return line_id(line)
 
     def notes(self, from_ms: int, until_ms: int, limit: int) -> list[tuple[Line, Note | None]]:
-        """Return the notes of a period, the newest first; None for one that cannot be read."""
+        """Return the officers' activities of a period, the newest first; None for one that cannot be read."""
         page = self._log.lines_of([NOTES], from_ms=from_ms, until_ms=until_ms, limit=limit)
         return [(each.line, _decoded(each.line.what, Note)) for each in page.lines]
 
     def find_list(self, officer: Officer, wanted: str) -> tuple[Line, Note] | None:
-        """Return the note of a list of unusual accesses that this officer has seen: by its id, or else the newest."""
+        """Return the entry for a list of unusual accesses that this officer has seen: by its id, or the newest."""
         for line, note in self.notes(0, self._wall_ms() + 1, _LISTS_SEARCHED):
             if not note or line.act not in ("unusual", "cases") or wanted not in ("", line_id(line)):
                 continue
@@ -650,9 +650,9 @@ class Reviews:
         return owner is not None and (owner.member, owner.kind) == (self._custodian.member, "service")
 
     def check_seals(self, verify: Callable[[bytes], Proven]) -> tuple[str, bool]:
-        """Compare the newest reviews with the ledger's seals; their digests cover the older ones.
+        """Compare the newest reviews with the ledger's checkpoints; their digests cover the older ones.
 
-        Return why they differ, or nothing; and whether the log has lost seals.
+        Return why they differ, or nothing; and whether the log has lost checkpoints.
         """
         if not self._log.is_begun():
             return "", False
@@ -664,7 +664,7 @@ class Reviews:
             )
         except LogMismatchError as error:
             return str(error), bool(page.lost)
-        # Attack: somebody gives a new review the number of an old seal.
+        # Attack: somebody gives a new review the number of an old checkpoint.
         proved = {line for part in page.sealed for line in part.lines}
         oldest = page.sealed[-1].seal.number if page.next is not None else 0
         for each in (each.stored for each in self.all()):
@@ -674,7 +674,7 @@ class Reviews:
                 and each.line not in proved
                 and each.line not in page.waiting
             ):
-                return f"seal {each.seal} does not have a review that names it", bool(page.lost)
+                return f"a review names checkpoint {each.seal}, but is not in it", bool(page.lost)
         return "", bool(page.lost)
 
 

@@ -1,6 +1,6 @@
-"""Knows whose lines the log has: each patient's number in the log, their id, and their secret.
+"""Maps each patient's random row id in the access log to their DID or MRN, and to their secret.
 
-SQLite may keep a deleted row, so the log's files have only the numbers. Ids and secrets are rows of the custody store,
+SQLite may keep a deleted row, so the log's files have only the row ids. Ids and secrets are rows of the custody store,
 which erases for good. Those that release 0.5.0 has written wait in the table ``plain_people`` until they are moved.
 """
 
@@ -17,7 +17,7 @@ SECRET_BYTES = 32
 
 
 class LoggedPatient(NamedTuple):
-    """A DID or a hospital number, and the secret from which the salts of its lines are made."""
+    """A DID or an MRN, and the secret from which the salts of its entries are made."""
 
     id: str
     secret: bytes
@@ -34,7 +34,7 @@ class LogPatients:
         self._by_value = SecretRows(store, "logindex")
 
     def get(self, number: int) -> LoggedPatient | None:
-        """Return the patient with a number; None if they are forgotten."""
+        """Return the patient with a row id; None if they are forgotten."""
         cipher = self._files.cipher
         if row := self._by_number.get(number.to_bytes(8)):
             content = cipher.decrypt(row)
@@ -42,16 +42,16 @@ class LogPatients:
         return self._plain("number = ?", number).get(number)
 
     def find(self, patient: str) -> int | None:
-        """Return the number of an id."""
+        """Return the row id of an id."""
         return self.similar(patient).get(patient)
 
     def similar(self, patient: str) -> dict[str, int]:
-        """Return the ids that differ from one at most in system, letter case and leading zeros, with their numbers."""
+        """Return the ids that differ from one at most in system, letter case and leading zeros, with their row ids."""
         query = "SELECT id, number FROM plain_people WHERE value = ?"
         return dict(self._files.people.execute(query, (value_of(patient),))) | self._index(patient)
 
     def numbers(self, patients: Collection[str]) -> dict[str, int]:
-        """Return the numbers of some ids, and add those that are new."""
+        """Return the row ids of some ids, and add those that are new."""
         found, new = dict[str, int](), dict[int, LoggedPatient]()
         for patient in patients:
             if (number := self.find(patient)) is None:
@@ -85,7 +85,7 @@ class LogPatients:
         return bool(some)
 
     def erase_rows(self) -> None:
-        """Destroy all rows, once the patients' file has the ids and secrets again."""
+        """Destroy all rows, once the patient database has the ids and secrets again."""
         for rows in (self._by_value, self._by_number):
             rows.erase(*(name for name, _ in rows.items()))
 
@@ -98,7 +98,7 @@ class LogPatients:
 
     def _unused_number(self, taken: Collection[int]) -> int:
         while True:
-            # Random, because a backup may have lines of a patient whom it lacks. Nobody else must get this number.
+            # Random, because a backup may have entries of a patient whom it lacks. Nobody else must get this row id.
             number = int.from_bytes(random(6), "big") >> 1
             if number and number not in taken and self.get(number) is None:
                 return number

@@ -1,8 +1,8 @@
-"""Stores a hospital's own log in SQLite: its lines, and the tables that the privacy officer compares them with.
+"""Stores the access log in SQLite: its entries, and the tables that the privacy officer compares them with.
 
-``LineStore`` adds lines, finds them by patient or by member of staff, and deletes old months. ``OfficerStore`` extends
-it with staff, encounters, complaints and verdicts, and ``seals.OwnLog`` extends that with seals. All of them block on
-the disk.
+``LogEntryStore`` adds entries, finds them by patient, and deletes old months.
+``PrivacyOfficerStore`` extends it with staff, encounters, complaints and verdicts, and ``checkpoints.AccessLog``
+extends that with checkpoints. All of them block on the disk.
 """
 
 import heapq
@@ -60,7 +60,7 @@ from node.hospital.vault.store import Store
 log = logging.getLogger("caretrace.own_log")
 
 
-# --- Lines ------------------------------------------------------------------------------------------------------------
+# --- Entries ----------------------------------------------------------------------------------------------------------
 
 
 END_MS = 1 << 62
@@ -94,7 +94,7 @@ _GAPS = "SELECT from_ms, to_ms, cause FROM gaps WHERE source = ? ORDER BY from_m
 _PAGE = """
 SELECT patient, place, seal, coalesce(role, ''), time_ms, id, name, act, what, purpose, outcome, source
     FROM lines JOIN staff ON number = lines.who LEFT JOIN roles ON roles.who = number
-    WHERE {} AND time_ms BETWEEN :from_ms AND :last_ms
+    WHERE patient = :patient AND time_ms BETWEEN :from_ms AND :last_ms
     AND (time_ms, :month, patient, place) < (:after_time_ms, :after_month, :after_patient, :after_place)
     ORDER BY time_ms DESC, patient DESC, place DESC LIMIT :limit
 """
@@ -107,7 +107,7 @@ class LogError(VaultError):
 
 
 class Position(NamedTuple):
-    """The place of a line in the order of all lines. ``month`` is that of its file, such as 202612."""
+    """The place of an entry in the order of all entries. ``month`` is that of its file, such as 202612."""
 
     time_ms: int
     month: int
@@ -116,7 +116,7 @@ class Position(NamedTuple):
 
 
 class StoredLine(NamedTuple):
-    """A line with its patient's id, which is empty if they are forgotten. ``seal`` is None until it is sealed."""
+    """An entry with its patient's id, which is empty if they are forgotten. ``seal`` is its checkpoint, if any."""
 
     patient: str
     line: Line
@@ -126,7 +126,7 @@ class StoredLine(NamedTuple):
 
 
 class LinePage(NamedTuple):
-    """Some lines, the newest first. Give ``next`` as ``after`` for the following page."""
+    """Some entries, the newest first. Give ``next`` as ``after`` for the following page."""
 
     lines: list[StoredLine]
     next: Position | None
@@ -142,7 +142,7 @@ class Staff(NamedTuple):
 
 
 class _Twin(NamedTuple):
-    """A stored line that equals an access. ``key`` finds it in its month's file."""
+    """A stored entry that equals an access. ``key`` finds it in its month's file."""
 
     month: str
     key: tuple[int, int, int]
@@ -150,13 +150,13 @@ class _Twin(NamedTuple):
 
 
 class LineStore:
-    """The lines of one member. A patient's id is a DID or a hospital number. Several threads may use it.
+    """The entries of one member. A patient's id is a DID or an MRN. Several threads may use it.
 
-    All methods raise ``LogError`` if the files cannot be used.
+    All methods raise ``AccessLogError`` if the files cannot be used.
 
     Attributes:
         additions, removals: count the changes since the start, for those who keep results in memory. The node's own
-            lines and those of its offices do not count.
+            entries and those of its staff roles do not count.
     """
 
     additions = removals = 0
@@ -188,7 +188,7 @@ class LineStore:
         self._files.close()
 
     def add(self, lines: Sequence[tuple[str, Line]], now_ms: int) -> None:
-        """Store lines, each with the id of its patient. They are on the disk when this returns."""
+        """Store entries, each with the id of its patient. They are on the disk when this returns."""
         with self._using():
             numbers = self._patients.numbers({patient for patient, _ in lines})
             self._insert([Access(*each) for each in lines], numbers, now_ms)
@@ -222,7 +222,7 @@ class LineStore:
         return are_new
 
     def _confirm(self, twins: Sequence[_Twin]) -> None:
-        """Note that a second delivery has some lines. They stay if the first one is marked as mistaken."""
+        """Record that a second delivery has some entries. They stay if the first one is marked as mistaken."""
         for month in {each.month for each in twins}:
             with self._files.month(month) as file:
                 file.executemany(_CONFIRM, (each.key for each in twins if each.month == month))
@@ -231,22 +231,22 @@ class LineStore:
         return {number for (number,) in self._files.people.execute("SELECT number FROM deliveries WHERE is_mistaken")}
 
     def compare(self, accesses: Sequence[Access], imported: ImportedFile | None = None) -> list[bool]:
-        """Return which accesses ``take`` would store, and store nothing."""
+        """Return which accesses ``ingest`` would store, and store nothing."""
         if not (accesses and self.is_begun()):
             return [True] * len(accesses)
         with self._using():
             patients = enumerate({each.patient for each in accesses}, 1)
-            # No line has a negative number.
+            # No entry has a negative row id.
             numbers = {each: self._patients.find(each) or -at for at, each in patients}
             return self._are_new(accesses, numbers, imported.number if imported else None)[0]
 
     def _are_new(
         self, accesses: Sequence[Access], numbers: dict[str, int], delivery: int | None
     ) -> tuple[list[bool], list[_Twin]]:
-        """Return which accesses are new, and the stored lines that the others repeat."""
+        """Return which accesses are new, and the stored entries that the others repeat."""
         keys, cipher = [_key_of(numbers[each.patient], each.line) for each in accesses], self._files.cipher
         times = {(numbers[each.patient], each.line.time_ms) for each in accesses}
-        # A corrected extract must bring back the right lines of a mistaken one.
+        # A corrected extract must bring back the right entries of a mistaken one.
         stored, void = defaultdict[object, list[_Twin | None]](list), self._mistaken_deliveries() - {delivery}
         first = month_of(min(each.line.time_ms for each in accesses) - AHEAD_MAX_MS)
         for month in (each for each in self._files.months() if each >= first):
@@ -265,14 +265,14 @@ class LineStore:
         return are_new, twins
 
     def shortened(self, patients: Collection[str]) -> list[str]:
-        """Return those hospital numbers that the log also has as they were before a spreadsheet changed them."""
+        """Return those MRNs that the log also has as they were before a spreadsheet changed them."""
         if not self._files.folder.exists():
             return []
         with self._using():
             return [patient for patient in sorted(set(patients)) if self._has_original(patient)]
 
     def _has_original(self, patient: str) -> bool:
-        """Tell whether the log has a number with leading zeros, or without separators of thousands."""
+        """Tell whether the log has an MRN with leading zeros, or without separators of thousands."""
         system, _, value = patient.rpartition("|")
         digits = re.sub(r"\D", "", value) if _THOUSANDS.fullmatch(value) else value
         return any(
@@ -281,7 +281,7 @@ class LineStore:
         )
 
     def adopt(self, old: "LineStore", member: str, renamed: Callable[[str], str], now_ms: int) -> None:
-        """Add the lines of the predecessor ``member`` that are not here yet. ``renamed`` gives a patient's id here.
+        """Add the entries of the predecessor ``member`` that are not here yet. ``renamed`` gives a patient's id here.
 
         Their sources get the member's name, because two hospitals' systems may use the same ids for different staff.
         """
@@ -309,12 +309,12 @@ class LineStore:
             yield from page.lines
 
     def note_refused(self, source: str, count: int, reason: str, now_ms: int) -> None:
-        """Note that events of a source were refused, because its operator may not see the answers."""
+        """Record that events of a source were refused, because its operator may not see the responses."""
         with self._using(), self._files.people as file:
             file.execute(_NOTE_REFUSED, (source, count, self._files.cipher.hide(reason), now_ms))
 
     def note_gap(self, sources: Sequence[str], gap: Gap) -> None:
-        """Note that messages of some sources may have been lost. The same gap is noted once."""
+        """Record that messages of some sources may have been lost. The same gap is recorded once."""
         with self._using(), self._files.people as file:
             for source in sources:
                 file.execute("INSERT OR IGNORE INTO sources (name) VALUES (?)", (source,))
@@ -366,16 +366,16 @@ class LineStore:
         self._files.people.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (name, value))
 
     def is_begun(self) -> bool:
-        """Tell whether the log has any line or seal."""
+        """Tell whether the log has any entry or checkpoint."""
         return bool(self._files.months())
 
     def settled(self) -> int:
-        """Return the number of the newest seal that was confirmed or given up; -1 if there is none."""
+        """Return the number of the newest checkpoint that was confirmed or given up; -1 if there is none."""
         with self._using():
             return int(self._note("settled", -1))
 
     def expired(self) -> int:
-        """Return the highest seal whose lines were deleted, wholly or partly, because of their age; -1 if none."""
+        """Return the highest checkpoint whose entries have expired, wholly or partly; -1 if there is none."""
         with self._using():
             return int(self._note("expired", -1))
 
@@ -388,35 +388,15 @@ class LineStore:
         after: Position | None = None,
         limit: int = 100,
     ) -> LinePage:
-        """Return a page of the lines of some DIDs and hospital numbers, from ``from_ms`` and before ``until_ms``."""
+        """Return a page of the entries of some DIDs and MRNs, from ``from_ms`` and before ``until_ms``."""
         if not self.is_begun():
             return LinePage([], None)
         with self._using():
             numbers = [{"patient": number} for number in map(self._patients.find, set(patients)) if number]
-            return self._page("patient = :patient", numbers, from_ms, _bound(until_ms, after), limit)
+            return self._page(numbers, from_ms, _bound(until_ms, after), limit)
 
-    def lines_by(
-        self,
-        who: str,
-        *,
-        source: str | None = None,
-        from_ms: int = 0,
-        until_ms: int = END_MS,
-        after: Position | None = None,
-        limit: int = 100,
-    ) -> LinePage:
-        """Return a page of the lines of one member of staff, in one source or in all."""
-        condition = "lines.who IN (SELECT number FROM staff WHERE id = :id AND source = coalesce(:source, source))"
-        if not self.is_begun():
-            return LinePage([], None)
-        with self._using():
-            choice = {"id": self._files.cipher.hide(who), "source": source}
-            return self._page(condition, [choice], from_ms, _bound(until_ms, after), limit)
-
-    def _page(
-        self, condition: str, choices: Sequence[dict[str, Any]], from_ms: int, after: Position, limit: int
-    ) -> LinePage:
-        """Return the newest lines before a position that meet a condition, with any of the choices as its values."""
+    def _page(self, choices: Sequence[dict[str, Any]], from_ms: int, after: Position, limit: int) -> LinePage:
+        """Return the newest entries before a position for some patients. Each choice has one row id."""
         values = {f"after_{name}": value for name, value in after._asdict().items()}
         values |= {"from_ms": from_ms, "last_ms": after.time_ms, "limit": limit + 1}
         found = list[tuple[Position, Any]]()
@@ -424,7 +404,7 @@ class LineStore:
             month = values["month"] = int(name[:4] + name[5:7])
             with self._files.month(name) as file:
                 for choice in choices:
-                    rows = file.execute(_PAGE.format(condition), values | choice)
+                    rows = file.execute(_PAGE, values | choice)
                     found += ((Position(row[4], month, row[0], row[1]), row) for row in rows)
             found = sorted(found, reverse=True)[: limit + 1]
             if len(found) > limit:
@@ -448,7 +428,7 @@ class LineStore:
         return found.id if found else ""
 
     def staff(self) -> list[Staff]:
-        """Return everybody who has a line, with the newest name and role that each source has given."""
+        """Return everybody who has an entry, with the newest name and role that each source has given."""
         query = "SELECT id, name, coalesce(role, ''), source FROM staff LEFT JOIN roles ON who = number ORDER BY number"
         found: dict[tuple[str, str], Staff] = {}
         with self._using():
@@ -461,7 +441,7 @@ class LineStore:
         return sorted(found.values())
 
     def forget(self, patients: Collection[str]) -> int:
-        """Destroy the ids and secrets of patients, so that their lines belong to nobody. Return how many were known."""
+        """Destroy patients' ids and secrets, so that their entries belong to nobody. Return how many were known."""
         if not self._has_patients():
             return 0
         with self._using():
@@ -480,14 +460,14 @@ class LineStore:
             return self._files.plain_files()
 
     def encrypt_some(self, name: str) -> bool:
-        """Encrypt the next rows of such a file. Return whether there were any."""
+        """Encrypt the next rows of one of the ``plain_files``. Return whether there were any."""
         with self._using():
             if name == PEOPLE:
                 return self._patients.move_some()
             return name in self._files.months() and self._files.encrypt_some(name)
 
     def remove_remains(self, name: str) -> bool:
-        """Finish such a file. Return False if a reader or a backup delays that."""
+        """Compact a file to remove leftover plaintext. Return False if a reader or a backup delays that."""
         with self._using():
             return name not in (PEOPLE, *self._files.months()) or self._files.remove_remains(name)
 
@@ -516,7 +496,7 @@ class LineStore:
 
 
 def _key_of(patient: int, line: Line) -> tuple[int | str, ...]:
-    """Return what makes two lines the same access."""
+    """Return what makes two entries the same access."""
     return patient, line.time_ms, line.who, line.act, line.what, line.purpose, line.outcome, line.source
 
 
@@ -547,7 +527,7 @@ def _staff_number(file: sqlite3.Connection, cipher: LogCipher, who: str, name: s
 
 
 REVIEWS, NOTES = "reviews", "notes"
-"""The ids under which the log has the officers' own lines. No patient has such an id."""
+"""The ids under which the log has the officers' own entries. No patient has such an id."""
 
 _ACCOUNTS = "SELECT number, id, source, name, coalesce(role, '') FROM staff LEFT JOIN roles ON who = number"
 _BY_TIME = """
@@ -561,7 +541,7 @@ SELECT patient, time_ms, place, who, act, what, purpose, outcome FROM lines NOT 
 _TREATMENTS = "SELECT start_ms, end_ms, department, who FROM encounters WHERE patient = ?"
 
 AccessRow = tuple[int, int, Account, str, str, bool]
-"""An access: the patient's number in the log, the time, who, the act, the data, and whether it succeeded."""
+"""An access: the patient's row id, the time, who, the act, the data, and whether it succeeded."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -578,7 +558,7 @@ class Visit:
 
 
 def fold_visits(rows: Iterable[AccessRow], zone: Zone) -> list[Visit]:
-    """Fold the accesses to one patient."""
+    """Group the accesses to one patient by account and local day."""
     visits: dict[tuple[str, str, date], Visit] = {}
     for _, time_ms, account, act, what, is_ok in rows:
         key = account.id, account.source, day_of(time_ms, zone)
@@ -596,12 +576,12 @@ def fold_visits(rows: Iterable[AccessRow], zone: Zone) -> list[Visit]:
 
 
 class LogReader:
-    """Reads the lines of one scope. It has connections of its own, so that the log can take lines meanwhile."""
+    """Reads the entries of one scope. It has connections of its own, so that the log can take entries meanwhile."""
 
     def __init__(
         self, store: "OfficerStore", cipher: LogCipher, files: Sequence[sqlite3.Connection], scope: Scope
     ) -> None:
-        """``files`` are the patients' file, and those of the months that may have lines of the scope."""
+        """``files`` are the patient database, and those of the months that may have entries of the scope."""
         self._store = store
         self._cipher = cipher
         self._people, *self._months = files
@@ -609,9 +589,9 @@ class LogReader:
         self._current = "", 0
 
     def patients(self, is_wanted: Callable[[Account], bool]) -> Iterator[tuple[int, str, Iterator[AccessRow]]]:
-        """Yield each patient's number in the log, their id, and the accesses of the wanted accounts.
+        """Yield each patient's row id, their id, and the accesses of the wanted accounts.
 
-        The id is empty if the patient is forgotten. Mistaken lines and their marks are left out.
+        The id is empty if the patient is forgotten. Mistaken entries and their marks are left out.
         """
         months = (self._rows(file, is_wanted) for file in self._months)
         for number, rows in groupby(heapq.merge(*months, key=itemgetter(0)), itemgetter(0)):
@@ -636,7 +616,7 @@ class LogReader:
                 yield patient, time_ms, every[who], act, what, outcome == "ok"
 
     def treatments(self, patients: Iterable[str]) -> list[Treatment]:
-        """Return the encounters under some DIDs and hospital numbers."""
+        """Return the encounters under some DIDs and MRNs."""
         show, (current, number) = self._cipher.show, self._current
         numbers = [number if each == current else self._store.number_of(each) for each in patients]
         rows = (row for each in numbers for row in self._people.execute(_TREATMENTS, (each,)))
@@ -652,7 +632,7 @@ _ENDS = {"encounters": "end_ms", "complaints": "time_ms", "findings": "time_ms",
 
 
 class Complaint(msgspec.Struct, frozen=True):
-    """A complaint, with the number that the hospital has given it, and who has noted it."""
+    """A complaint, with the number that the hospital has given it, and who has recorded it."""
 
     number: str
     note: str
@@ -669,11 +649,11 @@ class EncounterState(NamedTuple):
 
 
 class OfficerStore(LineStore):
-    """The officer's tables. All methods block on the disk, and raise ``LogError`` if the files cannot be used.
+    """The officer's tables. All methods block on the disk, and raise ``AccessLogError`` if the files cannot be used.
 
-    The tables are in the patients' file of the log, so every backup has them. They name a patient only by the number in
-    that file. A trigger deletes their rows when the log forgets the patient. Complaints and verdicts are
-    encrypted with the patient's secret, so that their remains are lost with it.
+    The tables are in the patient database of the log, so every backup has them. They name a patient only by the row id
+    in that file. A trigger deletes their rows when the log forgets the patient. Complaints and verdicts are encrypted
+    with the patient's secret, so that their remains are lost with it.
     """
 
     def keep_tables(self, tables: Tables, now_ms: int) -> None:
@@ -750,7 +730,7 @@ class OfficerStore(LineStore):
             return next(iter(self._complaints("key = ?", self._files.cipher.hide(_complaint_key(number)))), None)
 
     def complaints_of(self, patients: Collection[str]) -> list[Complaint]:
-        """Return the complaints under some DIDs and hospital numbers."""
+        """Return the complaints under some DIDs and MRNs."""
         with self._using():
             numbers = map(self._patients.find, patients)
             return [complaint for each in numbers for _, complaint in self._complaints("patient = ?", each)]
@@ -768,7 +748,7 @@ class OfficerStore(LineStore):
         ]
 
     def keep_findings(self, findings: Mapping[str, tuple[int, bytes]], now_ms: int) -> None:
-        """Store the verdicts of a review by their digests, each with its patient's number in the log."""
+        """Store the verdicts of a review by their digests, each with its patient's row id."""
         with self._using():
             rows = [
                 (digest, patient, now_ms, encrypted)
@@ -803,22 +783,22 @@ class OfficerStore(LineStore):
                 return None
 
     def numbers_in_log(self, patients: Sequence[str]) -> list[int]:
-        """Return the numbers by which notes name patients without saying who they are."""
+        """Return the patients' row ids, which do not reveal who they are. New patients get one."""
         with self._using():
             return list(self._patients.numbers(patients).values())
 
     def id_of(self, number: int) -> str:
-        """Return the DID or hospital number for a number in the log; empty if the patient is forgotten."""
+        """Return the DID or MRN for a row id; empty if the patient is forgotten."""
         with self._using():
             return self._id_of(number)
 
     def number_of(self, patient: str) -> int | None:
-        """Return the number in the log for a DID or a hospital number."""
+        """Return the row id for a DID or an MRN."""
         with self._using():
             return self._patients.find(patient)
 
     def ids_like(self, typed: str) -> list[str]:
-        """Return the patients of the log with a DID, or with a number that may lack its system and leading zeros."""
+        """Return the patients of the log with a DID, or with an MRN that may lack its system and leading zeros."""
         with self._using():
             similar = self._patients.similar(typed)
         if "|" in typed or typed.startswith("did:"):
@@ -844,7 +824,7 @@ class OfficerStore(LineStore):
 
     @contextmanager
     def reading(self, scope: Scope) -> Iterator[LogReader]:
-        """Read the lines of a scope, without holding up other users of the log."""
+        """Read the entries of a scope, without holding up other users of the log."""
         with self._using():
             cipher, folder, names = self._files.cipher, self._files.folder, self._months_of(scope)
             for name in names:

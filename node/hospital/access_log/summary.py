@@ -10,9 +10,9 @@ from node.hospital.access_log.entries import EHR, MARK, Entry, fold_of, with_mar
 
 
 def summarize(looks: Iterable[LedgerLook | EhrLook | RepeatLook]) -> list[LookGroup]:
-    """Return a group for each person and kind of access. The looks must come newest first, and the groups do too.
+    """Return a group for each person and kind of access. Input and result are ordered newest first.
 
-    Lines that a hospital has marked as mistaken are left out, and so are the marks.
+    Entries that a hospital has marked as mistaken are left out, and so are the marks.
     """
     groups: dict[object, list[Entry]] = {}
     for each in with_marks(msgspec.to_builtins(look) | {"look": look} for look in looks):

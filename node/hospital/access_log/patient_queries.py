@@ -1,0 +1,250 @@
+"""Serves a patient's access log entries and their proofs, from this member and from others.
+
+Another member responds only if the patient or a delegate has signed a pass for the requesting member. So no hospital
+learns by itself who has accessed a patient's data in another one.
+"""
+
+import logging
+from collections.abc import Sequence
+from functools import partial
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+
+import msgspec
+
+from caretrace.answers.access_log import SourceDays
+from caretrace.keys.did import DidError, encode_did, is_did, parse_did
+from caretrace.protocol.codec import DecodeError, Uint, encode
+from caretrace.protocol.signatures import SignatureError, verify_signature
+from node.hospital.access_log.checkpoints import (
+    OwnLog,
+)
+from node.hospital.access_log.days import Zone
+from node.hospital.access_log.entries import (
+    PROGRAM,
+    Line,
+    LogPage,
+    Mask,
+    pass_message,
+)
+from node.hospital.access_log.store import END_MS, StoredLine
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.peer_service import RAW, Codec, PeerService
+from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import PEOPLE
+from node.ledger.contracts.signers import reads_as_patient
+
+log = logging.getLogger("caretrace.own_log")
+
+
+LINES_TIMEOUT_S, PROOFS_TIMEOUT_S = 3.0, 20.0
+PASS_S_MAX = 2 * 3600
+PAGE_LINES_MAX = 1000
+SAME_TIME_LINES_MAX = 10_000
+ANSWER_BYTES_MAX = 7 << 20
+
+T = TypeVar("T")
+Names = Literal["name", "role", "withheld"]
+_Ms = Annotated[int, msgspec.Meta(ge=0, le=END_MS)]
+_Short = Annotated[str, msgspec.Meta(max_length=16)]
+
+
+class NamePolicy(NamedTuple):
+    """What a hospital tells patients about its staff, and why it withholds the rest."""
+
+    names: Names = "name"
+    reason: str = ""
+
+
+class LinesQuery(msgspec.Struct, frozen=True, tag="lines"):
+    """Requests about ``limit`` entries, from ``from_ms`` and before ``until_ms``. See ``EntriesResponse``."""
+
+    from_ms: _Ms
+    until_ms: _Ms
+    limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_LINES_MAX)]
+
+
+class SealsQuery(msgspec.Struct, frozen=True, tag="seals"):
+    """Asks for a ``LogPage`` of one of the patient's ids."""
+
+    log: _Short
+    seal: _Ms | None
+
+
+class ProofQuery(msgspec.Struct, frozen=True, tag="proof"):
+    """Asks for the encoded proof of one entry."""
+
+    line: _Short
+
+
+Query = LinesQuery | SealsQuery | ProofQuery
+
+
+class ShownLine(msgspec.Struct, frozen=True, array_like=True):
+    """A masked entry, with the name and the role as far as the hospital tells them."""
+
+    log: _Short
+    line: Line
+    seal: Uint | None
+    name: str | None
+    role: str
+
+
+class MemberLines(msgspec.Struct, frozen=True, kw_only=True):
+    """A patient's newest entries at one member. It never ends between two entries of the same time.
+
+    Attributes:
+        period: the times of the first and the last entry that the member's systems have sent about any patient.
+        knows_number: whether the member knows an MRN of this patient.
+        logs: the short names of the patient's ids that have entries.
+        sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
+    """
+
+    lines: tuple[ShownLine, ...]
+    has_more: bool
+    period: tuple[Uint, Uint] | None
+    knows_number: bool
+    logs: tuple[_Short, ...]
+    names: Names
+    reason: str
+    sources: Annotated[list[SourceDays], msgspec.Meta(max_length=1000)] = []
+
+
+class _Request(msgspec.Struct, frozen=True):
+    signed_pass: Annotated[str, msgspec.Meta(max_length=512)]
+    height: Uint
+    query: Query
+
+
+def _decode(data: bytes, form: Any = Any) -> Any:
+    """Decode a message of this service. Its structs are maps, so that later releases can add fields."""
+    try:
+        return msgspec.msgpack.decode(data, type=form)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError("bytes.malformed", type(error).__name__) from None
+
+
+LOG_SERVICE: PeerService[_Request, bytes] = PeerService(
+    "custody.log",
+    Codec(partial(_decode, form=_Request), msgspec.msgpack.encode),
+    RAW,
+    PROOFS_TIMEOUT_S,
+    logger=log.name,
+)
+
+
+class LogUnavailableError(Exception):
+    """Another member did not answer, refused the pass, or cannot read its log."""
+
+    code = "log.unavailable"
+
+
+class PatientLogs:
+    """Serves one patient's entries and proofs, from this member's access log and from those of other members."""
+
+    def __init__(
+        self, context: MemberContext, own_log: OwnLog, policy: NamePolicy, numbers: PatientNumbers, zone: Zone = None
+    ) -> None:
+        """Tell patients as much about the staff as ``policy`` says."""
+        self._context = context
+        self._log = own_log
+        self.policy = policy
+        self._numbers = numbers
+        self._zone = zone
+
+    def patient_of(self, signed_pass: str, member: str) -> bytes | None:
+        """Return the patient whose entries a member may fetch with a pass; None if the pass is not valid for it now."""
+        try:
+            patient_did, signer_did, until, signature = signed_pass.split(".")
+            patient, signer, now_s = parse_did(patient_did), parse_did(signer_did), self._context.wall_ms() // 1000
+            person = PEOPLE.get(self._context.state, signer)
+            if person is None or not now_s <= int(until) <= now_s + PASS_S_MAX:
+                return None
+            message = pass_message(self._context.custodian.chain_id, member, patient_did, int(until))
+            verify_signature(person.signing_key, message, bytes.fromhex(signature))
+        except (ValueError, DidError, SignatureError):
+            return None
+        return patient if reads_as_patient(self._context.state, patient, signer, now_s) else None
+
+    async def own(self, patient: str, query: Query) -> Any:
+        """Answer from this member's log, for a DID with its MRNs, or for one MRN.
+
+        Raises:
+            VaultError: the log or the MRNs cannot be read.
+        """
+        return await in_thread(self._answer, patient, query, reads_only=True)
+
+    async def of_peer(self, member: str, signed_pass: str, query: Query, form: type[T]) -> T | None:
+        """Ask another member. Return None if it has no such log or entry.
+
+        Raises:
+            LogUnavailableError: it gave no answer.
+        """
+        request = _Request(signed_pass, self._context.ledger.head.header.height, query)
+        timeout_s = LINES_TIMEOUT_S if isinstance(query, LinesQuery) else None
+        try:
+            answer: T | None = _decode(
+                await LOG_SERVICE.request(self._context.peers, member, request, timeout_s), form | None
+            )
+        except (PeerUnreachableError, DecodeError) as error:
+            log.warning("%s did not return a patient's access log entries: %s", member, type(error).__name__)
+            raise LogUnavailableError(f"{member} did not return its access log") from None
+        return answer
+
+    @LOG_SERVICE.handler
+    async def on_request(self, peer: str, request: _Request) -> bytes:
+        """Answer a member that has a patient's pass. The answer is empty if it is refused."""
+        # Attack: a member uses the pass of a key that was replaced, at a node that lags behind.
+        patient = self.patient_of(request.signed_pass, peer) if await self._context.catch_up(request.height) else None
+        if patient is None:
+            return b""
+        try:
+            answer = msgspec.msgpack.encode(await self.own(encode_did(patient), request.query))
+        except VaultError as error:
+            log.error("%s asked for a patient's access log entries, but %s", peer, error)
+            return b""
+        return answer if len(answer) <= ANSWER_BYTES_MAX else b""
+
+    def _answer(self, patient: str, query: Query) -> MemberLines | LogPage | bytes | None:
+        numbers = self._numbers.numbers_of(parse_did(patient)) if is_did(patient) else [patient]
+        masks = {each: mask for each in (patient, *numbers) if (mask := self._log.mask_of(each))}
+        with_names = self.policy.names == "name"
+        match query:
+            case LinesQuery():
+                found, has_more = self._lines(list(masks), query)
+                lines = tuple(self._shown(each, masks[each.patient]) for each in found if each.patient)
+                logs = tuple(mask.log for mask in masks.values())
+                return MemberLines(
+                    lines=lines,
+                    has_more=has_more,
+                    period=self._log.ehr_period(),
+                    knows_number=bool(numbers),
+                    logs=logs,
+                    names=self.policy.names,
+                    reason=self.policy.reason,
+                    sources=self._log.coverage(self._zone),
+                )
+            case SealsQuery():
+                ids = (each for each, mask in masks.items() if mask.log == query.log)
+                return next((self._log.page(each, query.seal, with_names=with_names) for each in ids), None)
+            case ProofQuery():
+                proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
+                return next((encode(proof) for proof in proofs if proof), None)
+
+    def _lines(self, ids: Sequence[str], query: LinesQuery) -> tuple[list[StoredLine], bool]:
+        """Return the newest entries, and whether there are older ones."""
+        page = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=query.until_ms, limit=query.limit)
+        if page.next is None:
+            return page.lines, False
+        last_ms = page.next.time_ms
+        same = self._log.lines_of(ids, from_ms=last_ms, after=page.next, limit=SAME_TIME_LINES_MAX)
+        older = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=last_ms, limit=1)
+        return page.lines + same.lines, bool(older.lines)
+
+    def _shown(self, stored: StoredLine, mask: Mask) -> ShownLine:
+        line, names = mask(stored.line), self.policy.names
+        name = mask.people.get(line.who) if names == "name" else None
+        role = stored.role if names != "withheld" or stored.role == PROGRAM else ""
+        return ShownLine(mask.log, line, stored.seal, name.text if name else None, role)
