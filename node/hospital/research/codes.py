@@ -65,7 +65,7 @@ NEWER_SYSTEMS = {
     "http://www.ama-assn.org/go/cpt": CodeSystem("cpt:", _like(r"\d{4}[\dFTU]")),
     "http://hl7.org/fhir/sid/ndc": CodeSystem("ndc:", _like(r"\d{4,5}-\d{3,4}-\d\d?|\d{11}")),
 }
-"""The code systems that programs of 0.6.0 do not know. They reject an export that has one."""
+"""The code systems that clients of 0.6.0 do not know. They reject an export that has one."""
 SYSTEMS: dict[str, CodeSystem] = {
     **NEWER_SYSTEMS,
     LOINC: CodeSystem("loinc:", _is_loinc),
@@ -159,7 +159,7 @@ _WORDS_OF = {
 }
 _RESULTS = {word: code for code, words in _WORDS_OF.items() for word in words.split("|")}
 RESULT_NAMES = {f"sct:{code}": words.partition("|")[0] for code, words in _WORDS_OF.items()}
-"""The English word for each code that ``result_code`` returns."""
+"""The English word for each code that ``snomed_code_for_result`` returns."""
 
 
 def result_code(text: str) -> str | None:

@@ -1,6 +1,6 @@
 """A study's criteria: how people type them, and whether a patient meets them.
 
-A criterion only sees views, so it cannot ask about anything that the study would not get. This module does no I/O.
+A criterion only sees extracts, so it cannot ask about anything that the study would not get. This module does no I/O.
 """
 
 import re
@@ -47,7 +47,7 @@ def _term(typed: str) -> str:
     star = "*" if kind in ("icd10", "atc") and value.endswith("*") else ""
     code = valid_code(_SYSTEM_OF[kind], value.removesuffix(star)) if kind in _SYSTEM_OF else None
     if code is None:
-        raise ValueError(f"{typed} is no valid code of a known system, no age and no sex")
+        raise ValueError(f"{typed} is not a valid code of a known system, an age or a sex")
     return f"{kind}:{code}{star}"
 
 

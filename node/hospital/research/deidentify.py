@@ -1,4 +1,4 @@
-"""Builds what a study gets of a record, its view: a new resource with only the elements on an allow list.
+"""Builds a record's de-identified extract for a study: a new resource with only the elements on an allow list.
 
 No text of the source is copied. Each value is a code of a known system, a word from a closed list, a unit, a rounded
 number or a date. This module does no I/O, so wallets use it too.
@@ -59,7 +59,7 @@ CODED_BY = ("code", "vaccineCode", "medicationCodeableConcept", "type")
 _MODIFIERS = ("status", "verificationStatus", "doNotPerform")
 
 RECORD_BYTES_MAX = 1 << 20
-"""Larger records are letters or pictures, and are not opened."""
+"""Larger records are letters or pictures, and are not decrypted."""
 AGE_MAX = 89
 SHIFT_DAYS_MAX = 365
 _AGE_LIMITS = {unit: AGE_MAX * count for unit, count in PER_YEAR.items()}
@@ -78,7 +78,7 @@ UNIT_PREFIX = "unit:"
 NO_VIEW = "records of a type without a view, such as letters and pictures"
 
 
-# --- Views ------------------------------------------------------------------------------------------------------------
+# --- Extracts ---------------------------------------------------------------------------------------------------------
 
 
 def keyed(secret: bytes, *parts: bytes) -> bytes:
@@ -87,7 +87,7 @@ def keyed(secret: bytes, *parts: bytes) -> bytes:
 
 
 def pseudonym_of(secret: bytes) -> str:
-    """Return a patient's name in one study. It begins with a letter, so that no program reads it as a number."""
+    """Return a pseudonym for one study. It begins with a letter, so that no program reads it as a number."""
     return "p" + keyed(secret, b"pseudonym")[:8].hex()
 
 
@@ -117,7 +117,7 @@ class Deidentifier:
         local: LocalCodes | None = None,
         born: str = "",
     ) -> None:
-        """The patient's ``numbers`` do not pass, even in the place of a code. Nor does the day of birth, ``born``."""
+        """Filter out the patient's MRNs (``numbers``), even in the place of a code, and their birth date (``born``)."""
         self._born = born
         self._secret, self._dates, self._today, self._local = secret, dates, today, local or {}
         self._shift = timedelta(1 + int.from_bytes(keyed(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
@@ -127,7 +127,7 @@ class Deidentifier:
         self.names = set[tuple[str, str]]()
 
     def view(self, record: bytes, source: Resource) -> Resource | None:
-        """Return the view of a record, which is named by its first version; None if it has no view."""
+        """Return the extract of a record, which is named by its first version; None if it has no extract."""
         kind = source.get("resourceType")
         if kind not in TYPES:
             self.left_out[NO_VIEW] += 1
@@ -156,7 +156,7 @@ class Deidentifier:
         return view
 
     def single_view(self, record: bytes, source: Resource) -> bytes | None:
-        """Return a view as JSON, for a reader who knows the patient's DID. So it has no pseudonym, and no visit."""
+        """Return an extract as JSON, without pseudonym or encounter, for a reader who knows the patient's DID."""
         view = self.view(record, source)
         if view is None:
             return None
@@ -260,7 +260,7 @@ class Deidentifier:
 
 
 def _number(value: Any, unit: str) -> Decimal | None:
-    """Four digits are enough for a measurement, and too few for a hospital number or a phone number."""
+    """Round to four digits: enough for a measurement, and too few for an MRN or a phone number."""
     if not _NUMBER.fullmatch(str(value)):
         return None
     number = Decimal(str(value))
@@ -344,7 +344,7 @@ def id_in(reference: str) -> str:
     return re.split("[/:]", reference.partition("/_history/")[0])[-1]
 
 
-# --- Reading views ----------------------------------------------------------------------------------------------------
+# --- Reading extracts -------------------------------------------------------------------------------------------------
 
 
 def values_in(resource: Resource, *paths: str) -> Iterator[Any]:
@@ -353,19 +353,19 @@ def values_in(resource: Resource, *paths: str) -> Iterator[Any]:
 
 
 def terms_at(view: Resource, *paths: str) -> list[str]:
-    """Return the codes at some paths of a view, such as ``loinc:4548-4``."""
+    """Return the codes at some paths of an extract, such as ``loinc:4548-4``."""
     concepts = (each for each in values_in(view, *paths) if isinstance(each, dict))
     codings = (coding for each in concepts for coding in each.get("coding", [each]))
     return [SYSTEMS[each["system"]].prefix + each["code"] for each in codings]
 
 
 def codes_of(view: Resource) -> list[str]:
-    """Return the codes that say what a view is about."""
+    """Return the codes that say what an extract is about."""
     return terms_at(view, *CODED_BY)
 
 
 def for_older_programs(view: Resource) -> Resource | None:
-    """Return a view without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
+    """Return an extract without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
 
     def older(value: Any) -> Any:
         if isinstance(value, list):

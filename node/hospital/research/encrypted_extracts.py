@@ -1,6 +1,6 @@
-"""What custodians send a researcher: views of records, signed by the custodian and sealed to the researcher.
+"""What custodians send a researcher: extracts of records, signed by the custodian and encrypted to the researcher.
 
-A view cannot match the commitment of its record, so its custodian's signature takes that place. This module does no
+An extract cannot match the commitment of its record, so its custodian's signature takes that place. This module does no
 I/O, so wallets use it too. docs/spec/studies.md describes the bytes.
 """
 
@@ -29,14 +29,14 @@ _SIGNATURE_BYTES = 64
 
 
 class SingleView(Value, frozen=True, tag="view"):
-    """The view of the record with this commitment, as JSON."""
+    """The extract of the record with this commitment, as JSON."""
 
     commitment: Bytes32
     content: bytes
 
 
 def seal_signed(reader: bytes, service_seed: bytes, chain_id: bytes, subject: bytes, message: Value) -> bytes:
-    """Sign a message about a study or a permit, and seal it to a researcher's X25519 key."""
+    """Sign a message about a study or a permit, and encrypt it to a researcher's X25519 key."""
     body = encode(message)
     return seal_research(reader, sign(service_seed, _preimage(chain_id, subject, body)) + body, b"data" + subject)
 
@@ -44,7 +44,7 @@ def seal_signed(reader: bytes, service_seed: bytes, chain_id: bytes, subject: by
 def open_signed(
     key: bytes, service_keys: Iterable[bytes], chain_id: bytes, subject: bytes, sealed: bytes, form: type[T]
 ) -> T:
-    """Open a message that one of some members has signed.
+    """Decrypt and verify a message that one of some members has signed.
 
     Raises:
         SealError, DecodeError: it is for somebody else, is malformed, or none of these keys has signed it.
@@ -55,7 +55,7 @@ def open_signed(
         with suppress(SignatureError):
             verify_signature(service_key, _preimage(chain_id, subject, body), signature)
             return Form(form, SEALED_BYTES_MAX).decode(body)
-    raise DecodeError("signature.invalid", "the custodian has not signed it")
+    raise DecodeError("signature.invalid", "the data has no valid signature of the custodian")
 
 
 def _preimage(chain_id: bytes, subject: bytes, body: bytes) -> bytes:
@@ -63,7 +63,8 @@ def _preimage(chain_id: bytes, subject: bytes, body: bytes) -> bytes:
 
 
 # --- Exports ----------------------------------------------------------------------------------------------------------
-# The command chooses a ``nonce``, and each answer repeats it. So no node can pass off an earlier answer as a new one.
+# The command chooses a ``nonce``, and each response repeats it. So no node can pass off an earlier response as a new
+# one.
 
 
 Pseudonym = Annotated[str, msgspec.Meta(pattern=r"\Ap[0-9a-f]{16}\Z")]
@@ -73,7 +74,7 @@ _ONLY_NEWER = "records with codes that only a newer CareTrace reads"
 
 
 class LinesWritten(Value, frozen=True, tag="lines"):
-    """A hospital has written the lines of its possible participants before ``next``, of ``count``; None: of all."""
+    """A hospital has written audit entries for its candidates before ``next``, of ``count``; for all if it is None."""
 
     nonce: Bytes16
     start: Uint
@@ -82,9 +83,9 @@ class LinesWritten(Value, frozen=True, tag="lines"):
 
 
 class RollLine(Value, frozen=True):
-    """A patient who had a line of an export, and has not left the study since.
+    """A patient who had an audit entry of an export, and has not left the study since.
 
-    ``line_ms`` is the time of their valid line, 0 if they need a new one, and None if they do not take part now.
+    ``line_ms`` is the time of their valid audit entry, 0 if they need a new one, and None if they do not take part now.
     """
 
     pseudonym: Pseudonym
@@ -104,7 +105,7 @@ class Roll(Value, frozen=True, tag="roll"):
 class PatientViews(msgspec.Struct):
     """What one custodian has about one patient.
 
-    Programs of 0.6.0 read only ``resources``. A view in ``newer`` has codes that they do not know, and replaces the
+    Clients of 0.6.0 read only ``resources``. An extract in ``newer`` has codes that they do not know, and replaces the
     one with its id.
     """
 
@@ -116,7 +117,7 @@ class PatientViews(msgspec.Struct):
 
     @classmethod
     def of(cls, age: str, sex: str, views: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
-        """Pack views so that older programs can read what they know, and are told of the rest."""
+        """Pack extracts so that older releases can read what they know, and are told of the rest."""
         pairs = [(view, for_older_programs(view)) for view in views]
         resources, newer = [old for _, old in pairs if old], [view for view, old in pairs if view != old]
         unread = {_ONLY_NEWER: len(views) - len(resources)} if len(views) > len(resources) else {}
@@ -124,7 +125,7 @@ class PatientViews(msgspec.Struct):
 
     @property
     def views(self) -> list[dict[str, Any]]:
-        """All views, with all their codes."""
+        """All extracts, with all their codes."""
         replaced = {str(view.get("id")) for view in self.newer}
         return [*(view for view in self.resources if str(view.get("id")) not in replaced), *self.newer]
 
@@ -135,7 +136,7 @@ class PatientViews(msgspec.Struct):
 
 
 class LockedViews(Value, frozen=True):
-    """Views under a key with one share for each criterion, and the shares of the criteria that are met here."""
+    """Extracts under a key with one share for each criterion, and the shares of the criteria that are met here."""
 
     pseudonym: Pseudonym
     shares: tuple[Bytes32 | None, ...]
@@ -145,7 +146,7 @@ class LockedViews(Value, frozen=True):
 class Part(Value, frozen=True, tag="part"):
     """A custodian's patients after a pseudonym, in their order, and the names that many of them have for a code.
 
-    Programs of 0.6.0 reject another field, and ignore names that they do not need. So ``names`` also has the gaps.
+    Clients of 0.6.0 reject another field, and ignore names that they do not need. So ``names`` also has the gaps.
     """
 
     nonce: Bytes16
@@ -163,7 +164,7 @@ class Part(Value, frozen=True, tag="part"):
 
 
 def gap_names(gaps: Iterable[Iterable[RecordGap]]) -> tuple[tuple[str, str], ...]:
-    """Return the gaps of some patients as ``names`` of a part."""
+    """Return the gaps of some patients as ``names`` of a chunk."""
     counts = Counter(name for own in gaps for name in {" ".join((_GAP + each.cause, *each.types)) for each in own})
     return tuple((name, str(count)) for name, count in sorted(counts.items()))
 
@@ -172,14 +173,14 @@ _PATIENT_VIEWS = msgspec.json.Decoder(PatientViews, float_hook=Decimal)
 
 
 def lock_views(secret: bytes, version: int, views: PatientViews, met: Sequence[bool]) -> LockedViews:
-    """Encrypt views so that they open only if each criterion is met somewhere. No custodian learns if they do."""
+    """Encrypt extracts so that they decrypt only if each criterion is met somewhere. No custodian learns that."""
     shares = [keyed(secret, b"criterion", encode((version, number))) for number in range(len(met))]
     given = tuple(share if is_met else None for share, is_met in zip(shares, met, strict=True))
     return LockedViews(pseudonym_of(secret), given, bytes(_cipher(shares).encrypt(zlib.compress(to_json(views)))))
 
 
 def unlock_views(locked: Mapping[str, LockedViews], criteria: int) -> dict[str, PatientViews] | None:
-    """Open what the custodians have about one patient, by member; None if a criterion is met nowhere.
+    """Decrypt what the custodians have about one patient, by member; None if a criterion is met nowhere.
 
     Raises:
         DecodeError: a custodian has sent something malformed.

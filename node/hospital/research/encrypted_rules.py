@@ -1,4 +1,4 @@
-"""Seals, opens and shows a patient's research choices, and what hospitals tell a researcher (docs/adr/0060).
+"""Encrypts, decrypts and shows a patient's research choices, and what hospitals tell a researcher (docs/adr/0060).
 
 This module does no I/O, so wallets use it too. docs/spec/records.md describes the bytes.
 """
@@ -36,7 +36,7 @@ from caretrace.protocol.study import (
     show_term,
 )
 
-# --- Sealing and opening ----------------------------------------------------------------------------------------------
+# --- Encryption and decryption ----------------------------------------------------------------------------------------
 
 
 PADDED_BYTES = 1024
@@ -56,7 +56,7 @@ class ListedParticipant(Value, frozen=True):
 
 
 class ReaderSecret(Value, frozen=True):
-    """The secret of the choice with this commitment, which a hospital has sealed to the patient or a delegate."""
+    """The secret of the choice with this commitment, which a hospital has wrapped for the patient or a delegate."""
 
     commitment: Bytes32
     sealed: SealedSecret
@@ -72,10 +72,10 @@ _LIST: Form[tuple[ListedParticipant, ...]] = Form(tuple[ListedParticipant, ...],
 
 @dataclass(frozen=True, slots=True)
 class Choices:
-    """A patient's opened rule, with the height at which it was set, and their opened withdrawals.
+    """A patient's decrypted rule, with the height at which it was set, and their decrypted withdrawals.
 
-    ``withdrawn`` has the number of each withdrawal, by study. ``secrets`` has each opened choice with its secret.
-    ``is_complete`` is False if a withdrawal could not be opened: then nobody can tell which studies are left.
+    ``withdrawn`` has the number of each withdrawal, by study. ``secrets`` has each decrypted choice with its secret.
+    ``is_complete`` is False if a withdrawal could not be decrypted: then nobody can tell which studies are left.
     """
 
     rule: ResearchRule
@@ -85,7 +85,7 @@ class Choices:
     secrets: tuple[tuple[SealedChoice, bytes], ...] = field(repr=False)
 
     def permit(self, study_id: bytes, study: StudyFacts) -> bool:
-        """Tell whether the rule permits a study, and the patient has not withdrawn from it by a seal."""
+        """Tell whether the rule permits a study, and the patient has no encrypted withdrawal from it."""
         is_left = not self.is_complete or study_id in self.withdrawn
         return not is_left and not predates(self.height, study) and permits(self.rule, study_id, study)
 
@@ -94,7 +94,7 @@ class Choices:
         return tuple(_key(secret, study, patient) for choice, secret in self.secrets if choice.lock_for(study))
 
     def seal_secrets(self, reader: bytes) -> tuple[ReaderSecret, ...]:
-        """Seal the secret of each choice to one more X25519 key."""
+        """Wrap the secret of each choice for one more X25519 key."""
         return tuple(
             ReaderSecret(choice.commitment, _seal_secret(reader, secret, choice.commitment))
             for choice, secret in self.secrets
@@ -109,10 +109,10 @@ def seal_choice(
     verdicts: Mapping[bytes, bool],
     earlier: Choices | None = None,
 ) -> SealedChoice:
-    """Seal a rule, or the id of the study that a patient leaves, to X25519 keys.
+    """Encrypt a rule, or the id of the study that a patient leaves, to X25519 keys.
 
     ``verdicts`` says for each open study whether this choice permits it. A rule contains the secrets of the
-    ``earlier`` withdrawals, so that a new hospital of the patient can open them.
+    ``earlier`` withdrawals, so that a new hospital of the patient can decrypt them.
 
     Raises:
         SealError: one of the keys is invalid.
@@ -131,7 +131,7 @@ def seal_choice(
 def _rule_content(rule: ResearchRule, earlier: Choices | None) -> bytes:
     secrets = tuple(secret for _, secret in earlier.secrets[1:]) if earlier else ()
     content = encode((rule, secrets))
-    # Without the secrets, a hospital that cannot open a withdrawal signs no ticket. So leaving them out is safe.
+    # Without the secrets, a hospital that cannot decrypt a withdrawal signs no ticket. So leaving them out is safe.
     return content if secrets and len(content) < CHOICE_BYTES_MAX // PADDED_BYTES * PADDED_BYTES else encode(rule)
 
 
@@ -144,7 +144,7 @@ def _read_rule(content: bytes) -> tuple[ResearchRule, tuple[bytes, ...]]:
 def open_choices(
     keys: Sequence[bytes], sealed: Sequence[SealedChoice], chain_id: bytes, patient: bytes, height: int
 ) -> Choices | None:
-    """Open a rule of this height and the withdrawals after it. Return None unless the keys open a valid rule."""
+    """Decrypt a rule of this height and the later withdrawals. Return None unless that gives a valid rule."""
     first = _open_choice(keys, sealed[0], chain_id, patient)
     if first is None:
         return None
@@ -167,14 +167,15 @@ def _seal_secret(reader: bytes, secret: bytes, commitment: bytes) -> bytes:
 def _open_choice(
     keys: Sequence[bytes], choice: SealedChoice, chain_id: bytes, patient: bytes, carried: Sequence[bytes] = ()
 ) -> tuple[bytes, bytes] | None:
-    """Return the secret and the content of a choice; None if it is sealed to others, or is not what was committed.
+    """Return a choice's secret and content; None if it is encrypted to others, or does not match its commitment.
 
     ``carried`` are secrets from the rule, which may belong to this choice.
     """
     for secret in chain(_own_secrets(keys, choice), carried):
         with suppress(CryptoError):
             content = _unpadded(_cipher(secret).decrypt(choice.sealed))
-            # Attack: somebody sends another patient's seal as their own, so that the hospital shows them its content.
+            # Attack: somebody sends another patient's ciphertext as their own, so that the hospital shows them its
+            # content.
             if hmac.compare_digest(_commitment(secret, chain_id, patient, content), choice.commitment):
                 return secret, content
     return None
@@ -187,29 +188,29 @@ def _own_secrets(keys: Sequence[bytes], choice: SealedChoice) -> Iterator[bytes]
 
 
 def seal_ticket(researcher: bytes, ticket: Ticket | None, study: bytes, patient: bytes) -> bytes:
-    """Seal a ticket to a researcher's X25519 key; None says that there is none. Both have the same length."""
+    """Encrypt a ticket to a researcher's X25519 key; None says that there is none. Both have the same length."""
     return seal_research(researcher, _padded(encode(ticket), TICKET_BYTES), b"ticket" + study + patient)
 
 
 def open_ticket(key: bytes, sealed: bytes, study: bytes, patient: bytes) -> Ticket | None:
-    """Open a hospital's answer about one patient. None means that the patient does not take part.
+    """Decrypt a hospital's response about one patient. None means that the patient does not take part.
 
     Raises:
-        SealError, DecodeError: it is sealed to another key, is about somebody else, or is malformed.
+        SealError, DecodeError: it is encrypted to another key, is about somebody else, or is malformed.
     """
     return _TICKET.decode(_unpadded(open_research([key], sealed, b"ticket" + study + patient)))
 
 
 def seal_list(researcher: bytes, listed: Sequence[ListedParticipant], study: bytes, candidates: int) -> bytes:
-    """Seal participants to a researcher's X25519 key. The length depends only on the number of ``candidates``."""
+    """Encrypt participants to a researcher's X25519 key. The length depends only on the number of ``candidates``."""
     return seal_research(researcher, _padded(encode(listed), (candidates + 1) * LISTED_BYTES), b"list" + study)
 
 
 def open_list(key: bytes, sealed: bytes, study: bytes) -> tuple[ListedParticipant, ...]:
-    """Open a part of a hospital's list of participants.
+    """Decrypt a chunk of a hospital's list of participants.
 
     Raises:
-        SealError, DecodeError: it is sealed to another key, is about another study, or is malformed.
+        SealError, DecodeError: it is encrypted to another key, is about another study, or is malformed.
     """
     return _LIST.decode(_unpadded(open_research([key], sealed, b"list" + study)))
 
@@ -235,9 +236,9 @@ def _unpadded(padded: bytes) -> bytes:
     return padded.rstrip(b"\0").removesuffix(_END)
 
 
-# --- A patient's research file ----------------------------------------------------------------------------------------
-# The file has a patient's sealed choices and the open studies. Every node has it. The patient's hospital opens it with
-# its key, and a wallet with the key of the patient or of a delegate. Both show it with ``FileView``.
+# --- A patient's research profile -------------------------------------------------------------------------------------
+# The profile has a patient's encrypted choices and the open studies. Every node has it. The patient's hospital decrypts
+# it with its key, and a wallet with the key of the patient or of a delegate. Both show it with ``ResearchProfileView``.
 
 
 class FiledStudy(Value, frozen=True, kw_only=True):
@@ -264,7 +265,7 @@ class FiledStudy(Value, frozen=True, kw_only=True):
 
 
 class FiledRule(Value, frozen=True):
-    """A sealed rule and then the sealed withdrawals, with the time of each, and the rule's height and end."""
+    """An encrypted rule and then the encrypted withdrawals, with the time of each, and the rule's height and end."""
 
     choices: tuple[SealedChoice, ...]
     times_ms: tuple[Uint, ...]
@@ -273,10 +274,10 @@ class FiledRule(Value, frozen=True):
 
 
 class ResearchFile(Value, frozen=True):
-    """Everything that is needed to open a patient's choices, and to compare them with the open studies.
+    """Everything that is needed to decrypt a patient's choices, and to compare them with the open studies.
 
-    ``rule`` is None if the patient never had a sealed rule, or has replaced it by a public one. ``delegates`` are the
-    people who may read for the patient.
+    ``rule`` is None if the patient never had an encrypted rule, or has replaced it by a public one. ``delegates`` are
+    the people who may read for the patient.
     """
 
     patient: Bytes32
@@ -286,13 +287,13 @@ class ResearchFile(Value, frozen=True):
     studies: tuple[FiledStudy, ...]
 
     def open(self, keys: Sequence[bytes], chain_id: bytes) -> Choices | None:
-        """Open the sealed choices with a reader's X25519 secrets; None if there are none, or they do not open."""
+        """Decrypt the choices with a reader's X25519 secrets; None if there are none, or decryption fails."""
         if self.rule is None or not self.rule.choices or not keys:
             return None
         return open_choices(keys, self.rule.choices, chain_id, self.patient, self.rule.height)
 
     def with_secrets(self, secrets: Mapping[bytes, bytes]) -> "ResearchFile":
-        """Return the file with one more sealed secret for each choice whose commitment is in ``secrets``."""
+        """Return the profile with one more wrapped secret for each choice whose commitment is in ``secrets``."""
         assert self.rule is not None, "only sealed choices have secrets"
         choices = tuple(
             replace(each, secrets=(secrets[each.commitment], *each.secrets)) if each.commitment in secrets else each
@@ -305,7 +306,7 @@ RESEARCH_FILE: Form[ResearchFile] = Form(ResearchFile, 1 << 20)
 
 
 class FileView:
-    """Shows a file with a sealed rule, with the same fields as a public rule has."""
+    """Shows a profile with an encrypted rule, with the same fields as a public rule has."""
 
     def __init__(self, file: ResearchFile, choices: Choices | None, show_time_ms: Callable[[int], str]) -> None:
         """Without ``choices``, show only what the ledger says."""

@@ -1,4 +1,4 @@
-"""The part of the patients' hospital in an export: it writes their lines, and says who still takes part.
+"""The role of the patients' hospital in an export: it writes their audit entries, and lists who still takes part.
 
 It also derives each patient's secret for the study. All of it follows from the ledger and the member's keys.
 """
@@ -67,7 +67,7 @@ def _custodians_of(state: StateReader, patient: bytes) -> set[str]:
 
 
 def _changed_ms(state: StateReader, study_id: bytes, patient: bytes) -> int:
-    """Return when a patient last set or ended a rule, or withdrew from this study or by a seal."""
+    """Return when a patient last set or ended a rule, or withdrew from this study or in encrypted form."""
     public, sealed = RESEARCH_RULES.get(state, patient), SEALED_RULES.get(state, patient)
     times = [each.ended_ms or each.time_ms for each in (public, sealed) if each]
     newest = CHOICES.get(state, patient, sealed.withdrawals) if sealed else None
@@ -78,14 +78,14 @@ class ExportLines:
     """Acts for this member's patients. Methods that are not ``async`` block on the disk."""
 
     def __init__(self, context: MemberContext, matching: Matching, data_keys: DataKeys) -> None:
-        """``matching`` opens the patients' sealed rules."""
+        """``matching`` decrypts the patients' encrypted rules."""
         self._context = context
         self._matching = matching
         self._data_keys = data_keys
         self._writing = trio.Lock()
 
     async def write(self, study_id: bytes, study: StudyEntry, start: int, nonce: bytes) -> LinesWritten:
-        """Give the next participants a line, unless theirs lasts for another half of its time.
+        """Write an audit entry for the next participants, unless theirs has half of its validity left.
 
         Raises:
             WithheldError: the ledger has refused, or has not committed in time.
@@ -123,7 +123,8 @@ class ExportLines:
         if not needs_ticket(state, *about):
             return Applicant(patient, None)
         ticket = self._matching.own_ticket(state, *about)
-        # Attack: a patient seals a rule that permits the study with a lock that does not, so that no export finishes.
+        # Attack: a patient encrypts a rule that permits the study with a lock that does not, so that no export
+        # finishes.
         is_valid = ticket is not None and is_valid_ticket(ticket, state, self._context.custodian.chain_id, *about)
         return Applicant(patient, ticket) if is_valid else None
 
@@ -140,7 +141,7 @@ class ExportLines:
                 raise WithheldError(*refused)
 
     def roll(self, state: StateReader, study_id: bytes, study: StudyEntry, start: int, nonce: bytes) -> Roll:
-        """List the patients who had a line and have not left, also after the study's end.
+        """List the patients who had an audit entry and have not left, also after the study's end.
 
         Setting a rule again ends a patient's ticket. That must not look like a withdrawal.
         """
@@ -153,14 +154,14 @@ class ExportLines:
                 custodians |= _custodians_of(state, patient)
             elif _changed_ms(state, study_id, patient) < exported_ms:
                 lines.append(RollLine(pseudonym, None))
-        # The order of the list is that of the lines on the ledger, which would tell each pseudonym's DID.
+        # The order of the list is that of the audit entries on the ledger, which would tell each pseudonym's DID.
         lines.sort(key=lambda line: line.pseudonym)
         return Roll(nonce, start, following, tuple(lines), tuple(sorted(custodians)))
 
     def secrets(
         self, state: StateReader, study_id: bytes, study: StudyEntry, start: int, custodian: str
     ) -> list[tuple[bytes, bytes]]:
-        """Return the next patients with a valid line and with records at a custodian, each with their secret."""
+        """Return the next patients with a valid audit entry and with records at a custodian, each with their secret."""
         patients, _ = self._exported(state, study_id, start)
         since_ms = self._context.now_s() * 1000 - LINE_VALID_MS
         valid = (each for each, _ in patients if line_ms(state, study_id, study, each, since_ms))
@@ -168,7 +169,7 @@ class ExportLines:
         return [(each, self._data_keys.study_secret(study_id, each)) for each in its]
 
     def _exported(self, state: StateReader, study_id: bytes, start: int) -> tuple[list[tuple[bytes, int]], int | None]:
-        """Return this member's next patients in the export list, with the time of their line, and the next place."""
+        """Return this member's next patients in the export list, with their entry's time, and the next position."""
         length = EXPORT_LENGTHS.get(state, study_id)
         end = min(length, start + PLACES_TOGETHER)
         own = (each for each in _listed(state, study_id, start, end) if self._is_own(state, each))
@@ -179,7 +180,7 @@ class ExportLines:
 
 
 def _in_calls(applicants: Sequence[Applicant]) -> Iterator[tuple[Applicant, ...]]:
-    """Group applicants so that each group fits into one call. A ticket is longer after many withdrawals."""
+    """Group applicants so that each group fits into one transaction. A ticket is longer after many withdrawals."""
     group, size_bytes = list[Applicant](), 0
     for each in applicants:
         length = len(encode(each))

@@ -1,4 +1,4 @@
-"""A custodian's part in an export: it builds the views of its records, a few patients at a time."""
+"""A custodian's role in an export: it builds the extracts of its records, a few patients at a time."""
 
 import logging
 from bisect import bisect_right
@@ -30,7 +30,7 @@ log = logging.getLogger("caretrace.custody")
 PART_RECORDS_MAX = 5000
 PART_BYTES_MAX = 512 * 1024
 PART_MS_MAX = 8000
-"""A part takes no further patient after this time, because an object store may be slow."""
+"""A chunk takes no further patient after this time, because an object store may be slow."""
 PATIENT_VIEWS_MAX = 10_000
 _DAMAGED = "damaged records"
 NAMES_MAX = 1000
@@ -39,7 +39,7 @@ SHARING_MIN = 5
 
 
 class ExportedPatient(NamedTuple):
-    """A patient with their secret for the study, the hospital that has given it, and what their file lacks here."""
+    """A patient with their secret for the study, the hospital that has given it, and their chart's gaps here."""
 
     pseudonym: str
     did: bytes
@@ -49,7 +49,7 @@ class ExportedPatient(NamedTuple):
 
 
 class ExportParts:
-    """Builds the parts of exports. All methods block on the disk."""
+    """Builds the chunks of exports. All methods block on the disk."""
 
     def __init__(self, context: MemberContext, records: StudyRecords) -> None:
         """Use one member's records."""
@@ -65,7 +65,7 @@ class ExportParts:
         after: str,
         nonce: bytes,
     ) -> Part:
-        """Return the views of the next patients after a pseudonym. ``patients`` are sorted.
+        """Return the extracts of the next patients after a pseudonym. ``patients`` are sorted.
 
         Raises:
             VaultUnreachableError, WithheldError: the records or the hospital's table of codes cannot be read now.
@@ -88,7 +88,7 @@ class ExportParts:
         return Part(nonce, after, None, tuple(locked), _shared(names) + gap_names(gaps))
 
     def is_released(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient) -> bool:
-        """Tell whether a patient's trail has a valid line. This node's ledger decides, not the hospital's word."""
+        """Tell whether a patient's trail has a valid export entry. This node's ledger decides, not their hospital."""
         since_ms = self._context.now_s() * 1000 - LINE_VALID_MS
         has_line = line_ms(state, study_id, study, patient.did, since_ms) > 0
         return has_line and hospital_of(state, patient.did) == patient.hospital
@@ -98,7 +98,8 @@ class ExportParts:
     ) -> tuple[LockedViews, Deidentifier, int]:
         plan = plan_of(state, study_id, study)
         deidentifier, person = self._records.deidentifier(patient.did, patient.secret, plan.dates)
-        # The wrong person may have claimed the file, so age and sex may be those of somebody who has agreed to nothing.
+        # The wrong person may have claimed the chart, so age and sex may be those of somebody who has agreed to
+        # nothing.
         person = Demographics() if is_closed else person
         views = self._views(state, study_id, study, patient, deidentifier)
         band = age_band(person.birth_date, day_of(study.time_ms // 1000).year)
@@ -106,7 +107,7 @@ class ExportParts:
         met = [meets(criterion, band, facts) for criterion in plan.include]
         if more := len(views[PATIENT_VIEWS_MAX:]):
             deidentifier.left_out[f"records before a patient's newest {PATIENT_VIEWS_MAX:,} at one hospital"] = more
-        # The order of registration would link each view to a record on the ledger.
+        # The order of registration would link each extract to a record on the ledger.
         kept = sorted(views[:PATIENT_VIEWS_MAX], key=lambda view: str(view["id"]))
         locked = lock_views(
             patient.secret, study.version, PatientViews.of(band, person.sex, kept, deidentifier.left_out), met
@@ -116,7 +117,7 @@ class ExportParts:
     def _views(
         self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient, by: Deidentifier
     ) -> list[Resource]:
-        """Return the views of this member's records, the newest first. Copies do not count, so none comes twice."""
+        """Return the extracts of this member's records, the newest first. Copies are skipped, to avoid duplicates."""
         person, member, views = PEOPLE.get(state, patient.did), self._context.member, list[Resource]()
         assert isinstance(person, Patient), "only patients take part"
         for record, entry in chain(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
@@ -144,5 +145,7 @@ class ExportParts:
 def _shared(names: Counter[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
     """Return the names that enough patients share. Only this hospital's log gets all units that did not pass."""
     if units := sorted(name.removeprefix(UNIT_PREFIX) for name, _ in names if name.startswith(UNIT_PREFIX)):
-        log.warning("a study gets no numbers in these units; let the EHR send them in UCUM: %r", units[:NAMES_MAX])
+        log.warning(
+            "study exports omit values in these unknown units; configure the EHR to send UCUM: %r", units[:NAMES_MAX]
+        )
     return tuple(sorted(name for name, count in names.most_common(NAMES_MAX) if count >= SHARING_MIN))

@@ -1,7 +1,7 @@
 """Carries the requests of an export between members, and checks who may make them (docs/spec/studies.md).
 
-The researcher's node asks each patient's hospital for lines and for its roll, and each custodian for parts. A custodian
-asks the patients' hospitals for their secrets. Answers to the researcher are signed and sealed.
+The researcher's node asks each patient's hospital for audit entries and for its roster, and each custodian for chunks.
+A custodian asks the patients' hospitals for their secrets. Responses to the researcher are signed and encrypted.
 """
 
 import logging
@@ -41,7 +41,7 @@ CopyFiles = Callable[[Sequence[bytes], Collection[str], float], Awaitable[Mappin
 
 
 class ExportRequest(Value, frozen=True):
-    """Asks for one step of an export. A part begins ``after`` a pseudonym, and the other steps at ``start``."""
+    """Asks for one step of an export. A chunk begins ``after`` a pseudonym, and the other steps at ``start``."""
 
     step: Literal["lines", "roll", "part", "secrets"]
     study: Bytes32
@@ -52,7 +52,7 @@ class ExportRequest(Value, frozen=True):
 
 
 class ExportAnswer(Value, frozen=True, tag="answer"):
-    """The bytes of an answer, and the height that the asking node needs to use them."""
+    """The bytes of a response, and the height that the asking node needs to use them."""
 
     data: bytes
     height: Uint
@@ -69,7 +69,7 @@ class Exports:
     """Answers for this member's patients and records, and asks other members for a researcher here.
 
     Attributes:
-        copy_files: copies some categories of patients' files from the hospital's EHR, and returns what they still lack.
+        copy_files: copies some categories of patients' charts from the EHR, and returns what they still lack.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class Exports:
         self._runs = OrderedDict[tuple[bytes, bytes], list[ExportedPatient]]()
 
     async def ask(self, member: str, request: ExportRequest) -> bytes:
-        """Return a member's answer.
+        """Return a member's response.
 
         Raises:
             WithheldError: it refuses, or does not answer.
@@ -99,7 +99,7 @@ class Exports:
             return await self._answer(member, request)
         answer = await EXPORT_SERVICE.ask(self._context.peers, member, request)
         if answer is None:
-            raise WithheldError("research.unreachable", f"no answer from {member}")
+            raise WithheldError("research.unreachable", f"no response from {member}")
         if isinstance(answer, PeerRefusal):
             raise WithheldError(answer.code, f"{member}: {answer.detail}")
         await self._gatekeeper.be_ready(answer.height)
@@ -129,7 +129,7 @@ class Exports:
                 case _:
                     message = await self._part(peer, request, study)
         except VaultError as error:
-            log.error("cannot answer for an export: %s", error)
+            log.error("cannot serve a study export: %s", error)
             raise WithheldError(error.code, "the vault cannot be read; its operator was notified") from None
         custodian, reader = self._context.custodian, researcher_of(self._context.state, study).sealing_key
         return seal_signed(reader, custodian.service_seed, custodian.chain_id, request.study, message)
@@ -163,7 +163,7 @@ class Exports:
         return replace(part, patients=tuple(each for each in part.patients if each.pseudonym in released))
 
     async def _patients(self, request: ExportRequest, study: StudyEntry) -> list[ExportedPatient]:
-        """Return this custodian's patients in the order of their pseudonyms. They are kept for the next parts."""
+        """Return this custodian's patients in the order of their pseudonyms. They are kept for the next chunks."""
         run, state = (request.study, request.nonce), self._context.state
         if run in self._runs:
             return self._runs[run]
@@ -174,7 +174,7 @@ class Exports:
                 try:
                     secrets = _SECRETS.decode(data)
                 except DecodeError:
-                    raise WithheldError("research.unreachable", f"the answer of {hospital} is malformed") from None
+                    raise WithheldError("research.unreachable", f"the response of {hospital} is malformed") from None
                 # Attack: a hospital gives a secret of its own for another hospital's patient.
                 own = (
                     each for each in secrets if PEOPLE.get(state, each[0]) and hospital_of(state, each[0]) == hospital

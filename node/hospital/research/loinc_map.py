@@ -30,7 +30,7 @@ _COLUMNS = {
 _SAME = (None, "equal", "equivalent")
 
 _Mapping = tuple[str, str, str, str]
-"""Where it stands in the file, the hospital's system and code, and the LOINC code."""
+"""The position in the file, the hospital's system and code, and the LOINC code."""
 
 
 class LoincMapError(Exception):
@@ -110,7 +110,7 @@ def _of_table(text: str) -> Iterator[_Mapping]:
             if {"loinc", "code"} <= places.keys():
                 yield from _rows(csv.reader(lines[number:], delimiter=separator), places, number + 1)
                 return
-    raise LoincMapError('it has no row with the names of the columns "code" and "loinc"')
+    raise LoincMapError('it has no header row with the columns "code" and "loinc"')
 
 
 def _rows(rows: Iterator[list[str]], places: dict[str, int], first: int) -> Iterator[_Mapping]:

@@ -1,4 +1,4 @@
-"""Serves a study's permit for one record: the custodian keeps the record's key, and releases a view instead."""
+"""Serves a study's permit for one record: the custodian keeps the record's key, and releases an extract instead."""
 
 from typing import Annotated
 
@@ -19,7 +19,7 @@ from node.ledger.contracts.study import plan_of
 
 
 class ReleasedView(Value, frozen=True, tag="view"):
-    """A ``SingleView``, sealed to the reader, with the transaction that served it and its height."""
+    """A ``RecordExtract``, encrypted to the reader, with the transaction that served it and its height."""
 
     sealed: Annotated[bytes, msgspec.Meta(max_length=SEALED_BYTES_MAX)]
     served: Bytes32
@@ -32,7 +32,7 @@ VIEW_SERVICE: PeerService[KeyRequest, ReleasedView | PeerRefusal] = PeerService(
 
 
 class SingleViews:
-    """Releases views of this member's records, and fetches other members' for a researcher here."""
+    """Releases extracts of this member's records, and fetches other members' for a researcher here."""
 
     def __init__(self, context: MemberContext, gatekeeper: Gatekeeper, reader: Reader, records: StudyRecords) -> None:
         """``gatekeeper`` decides about permits and records them as served, as it does for keys."""
@@ -42,10 +42,10 @@ class SingleViews:
         self._records = records
 
     async def fetch(self, access: bytes) -> ReleasedView:
-        """Return the view for a permit, from the record's custodian or another holder.
+        """Return the extract for a permit, from the record's custodian or another holder.
 
         Raises:
-            WithheldError, CustodianUnreachableError: as for ``Reader.fetch_key``, or the record has no view.
+            WithheldError, CustodianUnreachableError: as for ``Reader.fetch_key``, or the record has no extract.
         """
         return await self._reader.fetch_served(access, VIEW_SERVICE, self._release)
 
@@ -79,7 +79,7 @@ class SingleViews:
             deidentifier, _ = self._records.deidentifier(record.patient, access, dates)
             source = self._records.source(state, permit.study, permit.record, record)
         except VaultUnreachableError as error:
-            raise WithheldError(error.code, "the custodian's vault does not answer; try again") from None
+            raise WithheldError(error.code, "the custodian's vault is unreachable; try again") from None
         if source is None:
             raise WithheldError("record.damaged", "the custodian's copy is damaged; its operator was notified")
         if self._records.may_be_private(state, permit.study, permit.record, record, source):

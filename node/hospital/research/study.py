@@ -1,8 +1,9 @@
-"""Matches the sealed research rules of this member's patients with studies, and counts who joins (docs/adr/0060).
+"""Matches patients' encrypted research rules with studies, and counts who joins (docs/adr/0060).
 
-A researcher's node asks the patients' hospitals for tickets and lists. The answers are sealed to the researcher, and
-their length does not depend on who takes part. A hospital also opens a patient's choices for their delegates and their
-new keys. Everything here follows from the ledger and the member's keys, so there is nothing to store or to restore.
+A researcher's node asks the patients' hospitals for tickets and lists. The responses are encrypted to the researcher,
+and their length does not depend on who takes part. A hospital also decrypts a patient's choices for their delegates and
+their new keys. Everything here follows from the ledger and the member's keys, so there is nothing to store or to
+restore.
 """
 
 import dataclasses
@@ -83,7 +84,7 @@ _SEALED_BYTES_MAX = (LIST_PATIENTS_MAX + 2) * LISTED_BYTES
 
 
 class Question(Value, frozen=True, tag="study"):
-    """Asks for the ticket of one patient, or else for one part of the list of participants."""
+    """Asks for the ticket of one patient, or else for one chunk of the list of participants."""
 
     study: Bytes32
     height: Uint
@@ -92,7 +93,7 @@ class Question(Value, frozen=True, tag="study"):
 
 
 class SecretsQuestion(Value, frozen=True, tag="secrets"):
-    """Asks for the secrets of a patient's choices, sealed to the patient or to a person who may read for them."""
+    """Asks for the secrets of a patient's choices, wrapped for the patient or for a person who may read for them."""
 
     height: Uint
     patient: Bytes32
@@ -103,14 +104,14 @@ Q = TypeVar("Q", Question, SecretsQuestion)
 
 
 class SealedAnswer(Value, frozen=True):
-    """A ticket or a part of a list. The first part also has the number of participants, at most the minimum."""
+    """An encrypted ticket or list chunk. The first chunk also counts the participants, up to the minimum."""
 
     sealed: Annotated[bytes, msgspec.Meta(max_length=_SEALED_BYTES_MAX)]
     at_least: Uint
 
 
 class Lists(NamedTuple):
-    """The sealed lists of all hospitals that answered, how many participants they have at least, and the others."""
+    """The encrypted lists of the hospitals that responded, a lower bound of participants, and the silent hospitals."""
 
     sealed: list[bytes]
     at_least: int
@@ -125,14 +126,14 @@ RESEARCH_SERVICE: PeerService[Question | SecretsQuestion, SealedAnswer | _Secret
     ANSWER_TIMEOUT_S,
     if_malformed=lambda _: None,
 )
-# The same service. Both kinds of answers are arrays, so only the question tells them apart.
+# The same service. Both kinds of responses are arrays, so only the request tells them apart.
 _SECRETS = dataclasses.replace(RESEARCH_SERVICE, answer_form=Form(_Secrets | None, (1 + WITHDRAWALS_MAX) * 128))
 OPENED_MAX = 2048
-"""Patients whose choices stay open. A step of an export asks several times about each of its patients."""
+"""Patients whose decrypted choices are cached. An export step asks several times about each of its patients."""
 
 
 class Matching:
-    """Decides for this member's patients, and asks other members about theirs."""
+    """Matches this member's patients with studies, and asks other members about theirs."""
 
     def __init__(self, context: MemberContext, parameters: Parameters) -> None:
         """Use the network's ``parameters``."""
@@ -141,7 +142,7 @@ class Matching:
         self._opened: dict[bytes, tuple[int, Choices | None]] = {}
 
     def choices(self, state: StateReader, patient: bytes) -> Choices | None:
-        """Open the choices of one of this member's patients; None for other patients, or if they do not open."""
+        """Decrypt the choices of one of this member's patients; None for other patients, or if decryption fails."""
         entry = SEALED_RULES.get(state, patient)
         if entry is None or hospital_of(state, patient) != self._context.member:
             return None
@@ -151,21 +152,21 @@ class Matching:
             keys, chain_id = self._context.custodian.encryption_secrets, self._context.custodian.chain_id
             choices = open_choices(keys, sealed, chain_id, patient, entry.height)
             if choices is None or not choices.is_complete:
-                log.warning("cannot open the research rule of patient %s, who joins no study", patient.hex())
+                log.warning("cannot decrypt the research rule of patient %s, who joins no study", patient.hex())
             if len(self._opened) >= OPENED_MAX:
                 self._opened.clear()
             self._opened[patient] = (entry.revision, choices)
         return choices
 
     def takes_part(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
-        """Tell whether one of this member's patients takes part in a study by a sealed rule."""
+        """Tell whether one of this member's patients takes part in a study by an encrypted rule."""
         if rule_for(state, study_id, study, patient) is None:
             return False
         choices = self.choices(state, patient)
         return choices is not None and choices.permit(study_id, study)
 
     def candidates(self, state: StateReader, start: int = 0) -> Iterator[bytes]:
-        """Yield this member's patients who have, or had, a sealed rule, from a place on; inherited ones last."""
+        """Yield this member's patients who have, or had, an encrypted rule, from a place on; inherited ones last."""
         for name in all_names(self._context.member, state):
             count = SEALED_RULE_COUNTS.get(state, name).count
             pages = (SEALED_RULE_PAGES.get(state, page, name) for page in range(start // PORTION, -(-count // PORTION)))
@@ -174,13 +175,13 @@ class Matching:
             start = max(0, start - count)
 
     async def ticket(self, study: bytes, patient: bytes) -> bytes | None:
-        """Return the sealed answer of a patient's hospital; None if it does not answer."""
+        """Return the encrypted response of a patient's hospital; None if it does not answer."""
         question = Question(study, self._context.ledger.head.header.height, patient, 0)
         answer = await self._ask(hospital_of(self._context.state, patient), question, RESEARCH_SERVICE, self._answer)
         return None if answer is None else answer.sealed
 
     async def secrets(self, patient: bytes, reader: bytes) -> tuple[ReaderSecret, ...] | None:
-        """Return the secrets that a patient's hospital has sealed to a reader; None if it does not answer."""
+        """Return the secrets that a patient's hospital has wrapped for a reader; None if it does not answer."""
         question = SecretsQuestion(self._context.ledger.head.header.height, patient, reader)
         return await self._ask(hospital_of(self._context.state, patient), question, _SECRETS, self._secrets)
 
@@ -214,7 +215,7 @@ class Matching:
 
     @RESEARCH_SERVICE.handler
     async def on_request(self, peer: str, question: Question | SecretsQuestion) -> SealedAnswer | _Secrets | None:
-        """Answer another member's question. Answer None if it may not ask, or this node is behind."""
+        """Handle another member's request. Return None if it is not authorised, or this node is behind."""
         if not await self._context.catch_up(question.height):
             return None
         if isinstance(question, SecretsQuestion):
@@ -222,7 +223,7 @@ class Matching:
         return await in_thread(self._answer, peer, question, reads_only=True)
 
     def _secrets(self, _peer: str, question: SecretsQuestion) -> tuple[ReaderSecret, ...]:
-        """Answer any member, because only the reader's current key on this node's ledger opens the answer."""
+        """Serve any member, because only the reader's current key on this node's ledger unwraps the secrets."""
         state, time_s = self._context.state, self._context.ledger.head.header.time_ms // 1000
         if not reads_as_patient(state, question.patient, question.reader, time_s):
             return ()
@@ -250,7 +251,7 @@ class Matching:
         return self._list(state, question, study, researcher.sealing_key)
 
     def own_ticket(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> Ticket | None:
-        """Return the ticket of one of this member's patients; None unless their sealed rule permits the study."""
+        """Return the ticket of one of this member's patients; None unless their encrypted rule permits the study."""
         entry, choices = rule_for(state, study_id, study, patient), self.choices(state, patient)
         if entry is None or choices is None or not choices.permit(study_id, study):
             return None
@@ -273,7 +274,7 @@ class Matching:
 
 
 def load_file(state: StateReader, patient: bytes, time_s: int, study: bytes | None = None) -> ResearchFile | None:
-    """Return a patient's file with the open studies, and one more existing study; None if the DID is no patient's."""
+    """Return a patient's research profile with the open studies and ``study``; None if the DID is no patient's."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient):
         return None

@@ -1,4 +1,4 @@
-"""Opens this member's records for a study, and finds what their views need: the patient's numbers, and medicines."""
+"""Decrypts this member's records for a study, and finds what their extracts need: MRNs and medications."""
 
 import logging
 from datetime import UTC, date, datetime
@@ -49,7 +49,7 @@ class StudyRecords:
         self.loinc_map = loinc_map
 
     def deidentifier(self, patient: bytes, secret: bytes, dates: Dates) -> tuple[Deidentifier, Demographics]:
-        """Return what rewrites a patient's records, and what this member knows about the person.
+        """Return the de-identifier for a patient's records, and what this member knows about the person.
 
         Raises:
             WithheldError: the hospital's table of LOINC codes cannot be used, so results would be missing.
@@ -64,7 +64,7 @@ class StudyRecords:
         return Deidentifier(secret, dates, day_of(self._context.now_s()), numbers, local, person.birth_date), person
 
     def gap_cause(self, patient: bytes) -> str:
-        """Return why none of a file is given, as the cause of a gap; empty if the patient's rules decide."""
+        """Return why a whole chart is withheld, as the cause of a gap; empty if the patient's rules decide."""
         code = self._clearance.why_file_closed(patient)
         return "identity" if code == FROZEN else "lost" if code else ""
 
@@ -133,7 +133,7 @@ class StudyRecords:
         except VaultUnreachableError:
             raise
         except (BlobError, SealError, VaultError) as error:
-            log.error("record %s cannot be opened for a study: %s; see caretrace vault verify", record.hex(), error)
+            log.error("record %s cannot be read for a study: %s; see caretrace vault verify", record.hex(), error)
             return None
 
 

@@ -84,7 +84,7 @@ _SPELLINGS = (
 
 @lru_cache(maxsize=1024)
 def valid_unit(typed: str) -> str | None:
-    """Return a unit in UCUM, without notes of free text; None if it has a part that is no known unit."""
+    """Return a unit in UCUM, without free-text annotations; None if it has a part that is no known unit."""
     unit = _NOTE.sub(lambda note: note[0] if note[0] in _NOTES else "", typed.strip())
     for spelling, ucum in _SPELLINGS:
         unit = re.sub(spelling, ucum, unit)
@@ -98,5 +98,5 @@ def _part(typed: str) -> str:
 
 
 def without_notes(unit: str) -> str:
-    """Return a unit without its notes in braces."""
+    """Return a unit without its annotations in braces."""
     return _NOTE.sub("", unit)

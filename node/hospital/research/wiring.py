@@ -1,4 +1,4 @@
-"""Builds the parts of a node that give studies their data."""
+"""Builds the components of a node that give studies their data."""
 
 from collections.abc import Callable
 
@@ -18,7 +18,7 @@ class StudyData:
     """What a node needs to serve studies.
 
     Attributes:
-        answering: the parts that answer other members.
+        answering: the components that handle peer requests.
     """
 
     def __init__(
@@ -31,7 +31,7 @@ class StudyData:
         data_keys: DataKeys,
         foreseen: Callable[[], StateReader],
     ) -> None:
-        """``foreseen`` returns the state after the urgent calls that are still pending."""
+        """``foreseen`` returns the state after the urgent transactions that are still pending."""
         self.records = records
         self.views = SingleViews(context, gatekeeper, reader, records)
         lines, parts = ExportLines(context, matching, data_keys), ExportParts(context, records)
