@@ -1,4 +1,4 @@
-"""Mails the ledger's news to the people who have subscribed to it."""
+"""Sends e-mail notifications about ledger events to the people who have subscribed."""
 
 import logging
 import re
@@ -75,7 +75,7 @@ CREATE INDEX IF NOT EXISTS by_time ON readers (time_ms);
 CREATE TABLE IF NOT EXISTS progress (id INTEGER PRIMARY KEY, content BLOB NOT NULL);
 """
 _KEYED = b"keyed:"
-"""Begins an entry that is encrypted with its person's key. Release 0.5.0 only sealed them."""
+"""The prefix of an entry that is encrypted with its person's key. Release 0.5.0 used only the member's key."""
 
 
 class Mailbox(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,7 +105,7 @@ class Subscriber(msgspec.Struct, frozen=True):
 
 
 class Note(msgspec.Struct, frozen=True):
-    """One unsent line. It has its own copy of the address, so that a thief cannot redirect it."""
+    """One unsent notification. It has its own copy of the address, so that a thief cannot redirect it."""
 
     person: bytes
     to: Mailbox
@@ -123,7 +123,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class Bundle(NamedTuple):
-    """All unsent notes for one mailbox, up to the note ``last``. They become one message."""
+    """All unsent notifications for one mailbox, up to the notification ``last``. They become one message."""
 
     mailbox: str
     last: int
@@ -131,7 +131,7 @@ class Bundle(NamedTuple):
 
 
 class MailStore:
-    """Stores people's addresses and the unsent news in one SQLite file, sealed to the member's encryption key.
+    """Stores people's addresses and the unsent news in one SQLite file, encrypted to the member's key.
 
     Each change is one transaction, so a crash neither loses nor repeats news. Every call blocks on the disk. The file
     is created with the first address.
@@ -163,7 +163,7 @@ class MailStore:
         return (row and self._open(row[0], person, Subscriber)) or Subscriber()
 
     def keep(self, person: bytes, entry: Subscriber, notes: Sequence[Note], progress: Progress, now_ms: int) -> None:
-        """Replace a person's entry, and queue the notes about that change."""
+        """Replace a person's entry, and queue the notifications about that change."""
         with self._opened() as file:
             file.execute("BEGIN IMMEDIATE")
             file.execute("REPLACE INTO people VALUES (?, ?)", (person, self._seal(entry, person)))
@@ -182,7 +182,7 @@ class MailStore:
         file.execute("REPLACE INTO progress VALUES (0, ?)", (msgspec.msgpack.encode(progress),))
 
     def due(self, now_ms: int, limit: int) -> list[Bundle]:
-        """Return the notes of some mailboxes that are not postponed, the oldest first."""
+        """Return the notifications of some mailboxes that are not postponed, the oldest first."""
         with self._opened() as file:
             query = "SELECT mailbox FROM notes WHERE due_ms <= ? ORDER BY id LIMIT ?"
             mailboxes = dict.fromkeys(mailbox for (mailbox,) in file.execute(query, (now_ms, limit)))
@@ -195,7 +195,7 @@ class MailStore:
         ]
 
     def remove(self, bundle: Bundle) -> None:
-        """Remove notes that were sent, or never will be."""
+        """Remove notifications that were sent, or never will be."""
         with self._opened() as file:
             file.execute("DELETE FROM notes WHERE mailbox = ? AND id <= ?", (bundle.mailbox, bundle.last))
 
@@ -205,7 +205,7 @@ class MailStore:
             file.execute("UPDATE notes SET due_ms = ? WHERE mailbox = ?", (due_ms, bundle.mailbox))
 
     def expire(self, before_ms: int) -> int:
-        """Remove the notes that were queued before a time. Return the number of their mailboxes."""
+        """Remove the notifications that were queued before a time. Return the number of their mailboxes."""
         with self._opened() as file:
             mailboxes = file.execute("SELECT DISTINCT mailbox FROM notes WHERE queued_ms < ?", (before_ms,)).fetchall()
             file.execute("DELETE FROM notes WHERE queued_ms < ?", (before_ms,))
@@ -265,7 +265,7 @@ class MailStore:
         return _KEYED + Aead(key).encrypt(sealed)
 
     def _decrypt(self, stored: bytes, person: bytes) -> bytes:
-        """Return the sealed entry. It does not open if the person was forgotten, or if it is damaged."""
+        """Remove the per-person encryption. The result is invalid if the person was forgotten, or the row damaged."""
         if not stored.startswith(_KEYED):
             return stored
         try:
@@ -467,7 +467,9 @@ class Subscriptions:
             if new is None or new.key != key:
                 if old and compare_digest(old.code, code):
                     return entry
-                raise MailError("mail.no_code", "no address waits for a code, or its code has expired; ask again")
+                raise MailError(
+                    "mail.no_code", "no address is awaiting confirmation, or its code has expired; request a new code"
+                )
             if not compare_digest(new.code, code):
                 await self._keep(person, replace(entry, pending=replace(new, wrong_codes=new.wrong_codes + 1)), [])
                 raise MailError("mail.wrong_code", "this is not the code that was sent")
@@ -666,7 +668,7 @@ class Mailer:
         metrics: Metrics,
         limits: GuardianLimits,
     ) -> None:
-        """Connect the parts; nothing is read or sent before its ``followers`` run."""
+        """Connect the components; nothing is read or sent before the workers in ``followers`` run."""
         self._context = context
         sending = _Dispatch(context, self.send)
         self.followers = (_NewsSearch(context, self._collect), sending) if server.is_set_up else ()
@@ -773,7 +775,7 @@ class Mailer:
             now = entry.confirmed if entry.confirmed and entry.confirmed.id == to.id else to
             lines = [self._line(each, names=each.to.names and now.names) for each in notes]
             text = news_text(to.language, lines, self.pages)
-        # A restored backup uses the numbers of notes again, so the time is part of the id.
+        # A restored backup uses the row ids of notifications again, so the time is part of the id.
         name = sha256(f"{bundle.mailbox} {bundle.last} {notes[-1].time_ms}".encode()).hexdigest()[:32]
         return Message(name, to.address, to.language, *text)
 
@@ -788,9 +790,9 @@ class Mailer:
 
     def _report(self, problem: str) -> None:
         if problem != self.problem:
-            log.warning("mail to patients waits, and the node tries again: %s", problem)
+            log.warning("mail to patients is delayed, and the node retries: %s", problem)
         self.problem = problem
 
     def _give_up(self, count: int, why: str) -> None:
         self._metrics.mail_dropped.inc(count)
-        log.warning("messages to patients that are given up: %d (%s)", count, why)
+        log.warning("e-mails to patients that were dropped: %d (%s)", count, why)

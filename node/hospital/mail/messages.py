@@ -30,7 +30,7 @@ Kind = Literal[
     "code", "replaced", "removed", "recovery", "key", "message", "emergency", "exclusion", "delegate", "changed",
     "request", "read",
 ]  # fmt: skip
-"""What a line of a message is about, the most important first."""
+"""What a notification is about, the most important first."""
 LINES_MAX = 20
 
 _WORDS: dict[Language, dict[str, str]] = {
@@ -167,10 +167,10 @@ class MailError(Exception):
 
 
 class MessageRefusedError(MailError):
-    """The server refused one message. ``answer`` has its words, which may name the recipient."""
+    """The server refused one message. ``answer`` has its SMTP reply, which may name the recipient."""
 
     def __init__(self, number: int, answer: bytes) -> None:
-        """Read the server's answer."""
+        """Read the server's SMTP reply."""
         self.answer = answer.decode(errors="replace")
         status = found[0] if (found := _STATUS.match(self.answer)) else ""
         super().__init__("mail.refused", f"the mail server refused a message with {number} {status}".strip())
