@@ -5,6 +5,6 @@
 | ``store`` | keeps a hospital's messages, and knows who may see each |
 | ``exchange`` | takes patients' requests and shows them their messages, also through another member's node |
 | ``announcements`` | tells each reader's own hospital that messages wait here, which then sends an e-mail |
-| ``notices`` | writes the notices that need no officer: recalls, and files that may be a patient's |
-| ``parts`` | connects them |
+| ``notices`` | writes the notices that need no officer: recalls, and charts that may be a patient's |
+| ``wiring`` | connects them |
 """

@@ -49,7 +49,7 @@ ANNOUNCEMENT_SERVICE: PeerService[Announcement, bool] = PeerService(
 
 
 class Announcements(Follower[bytes]):
-    """Sends this member's announcements, and keeps those of all members for its own people. A key is a patient."""
+    """Sends this member's announcements, and keeps those of all members for its own people. A job is a patient."""
 
     name = "message_announcements"
     retry_s = 30.0

@@ -1,6 +1,6 @@
 """Takes patients' requests and shows them their messages, at this node or through another member's.
 
-The member in between is not trusted. People sign what they send, and all words are sealed to their reader.
+The member in between is not trusted. People sign what they send, and all text is encrypted to its reader.
 """
 
 import logging
@@ -101,14 +101,14 @@ class MessagePage(Value, frozen=True):
 REQUEST_SERVICE: PeerService[SignedRequest, str] = PeerService(
     "custody.request", Form(SignedRequest, 2 * SEALED_BYTES_MAX), Form(str, 128), 10.0, lambda _: "message.invalid"
 )
-"""The answer is the code of a refusal; empty if the request is stored."""
+"""The response is the code of a refusal; empty if the request is stored."""
 MESSAGES_SERVICE: PeerService[MessageQuery, MessagePage | None] = PeerService(
     "custody.messages", Form(MessageQuery, 16 * 1024), or_empty(Form(MessagePage, 4 << 20)), 8.0
 )
 
 
 class RequestRefusedError(Exception):
-    """A hospital does not take a request. The argument is the code."""
+    """A hospital rejects a patient's request. The argument is the error code."""
 
 
 class MessageExchange:

@@ -30,7 +30,7 @@ def notice(kind: str, details: Details, time_ms: int, *subject: object) -> Messa
 
 
 class VerdictNotices(Follower[bytes]):
-    """Tells a patient that this member has found an emergency not justified. A key is the emergency."""
+    """Tells a patient that this member has found a break-glass access unjustified. A job is that access's id."""
 
     name = "verdict_notices"
     needs_current_ledger = True
@@ -91,7 +91,7 @@ class RecallNotices(SingleJob):
 
     @override
     def keys_in(self, block: CommittedBlock) -> list[None]:
-        """Look after a recall, and after a pack that was given out during an outage."""
+        """Schedule a run after a recall, and after a pack that was dispensed during an outage."""
         return [
             None
             for call, event in block.events("product.")

@@ -28,9 +28,9 @@ class Details(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The part of a message that only the hospital and its readers see.
 
     Attributes:
-        about: who looked, the title of a record, the name of a product, or the member that has another file.
-        time: when the look happened.
-        reference: the number of the look, or the recalled lot.
+        about: who accessed the data, a record's title, a product's name, or the member that has another chart.
+        time: when the access happened.
+        reference: the id of the access, or the recalled lot.
         is_uncertain: a recall names single devices, and the patient's may be one of them.
     """
 
@@ -131,7 +131,7 @@ class MessageStore:
         await self.change(patient, lambda old: [*old, *_without(new, old)])
 
     async def mark_seen(self, patient: bytes, reader: bytes, ids: Sequence[bytes]) -> None:
-        """Note that a reader has seen these notices and answers."""
+        """Record that a reader has seen these notices and answers."""
 
         def seen(each: Message) -> Message:
             return replace(each, seen_by=(*each.seen_by, reader)) if each.id in ids and each.news_ms(reader) else each
@@ -159,7 +159,7 @@ class MessageStore:
         """Return the messages about a patient that a person may see.
 
         The patient sees all. Others see their own requests, and the notices unless anything is hidden from them:
-        the name of a recalled medicine can tell a diagnosis. A frozen file may be in the wrong hands, so it shows
+        the name of a recalled medicine can tell a diagnosis. A frozen chart may be in the wrong hands, so it shows
         only one's own requests.
         """
         messages = await self.of(patient) if reader in self.readers(patient) else []

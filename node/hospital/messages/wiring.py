@@ -1,4 +1,4 @@
-"""Connects the parts that carry messages."""
+"""Connects the components that carry messages."""
 
 from node.hospital.mail.mailer import Subscriptions
 from node.hospital.member.context import MemberContext
@@ -15,7 +15,7 @@ class Messages:
     """A member's messages with patients.
 
     Attributes:
-        answering: the parts that answer other members.
+        answering: the components that handle peer requests.
     """
 
     def __init__(
@@ -27,7 +27,7 @@ class Messages:
         mail: Subscriptions,
         list_recalls: ListRecalls,
     ) -> None:
-        """Connect the parts; nothing is read or sent yet."""
+        """Connect the components; nothing is read or sent yet."""
         self._context = context
         self._mail = mail
         self.store = MessageStore(context, data_keys, limits, closures)
@@ -38,7 +38,7 @@ class Messages:
         self.answering = (self.exchange, self.announcements)
 
     async def tell_of_namesake(self, patient: bytes, member: str) -> None:
-        """Tell a patient that a member has a file without a key that may be theirs."""
+        """Tell a patient that a member has an unclaimed chart that may be theirs."""
         message = notice("other-file", Details(about=member), self._context.wall_ms(), member)
         await self.store.add(patient, message)
 
