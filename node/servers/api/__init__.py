@@ -1,12 +1,13 @@
-"""The HTTP interface of a node, for its operator on a Unix socket and for people over the network.
+"""The HTTP API of a node, for its operator on a Unix socket and for people over the network.
 
-``app`` lists all routes. Each subject has its routes in the file of its name, and ``ledger`` takes transactions.
-``web_pages`` serves the files of ``node/web``. The other files serve every route:
+``app`` lists all routes. Each subject has its routes in the module of its name, and ``ledger`` accepts transactions.
+``web_pages`` serves the files of ``node/web``. The other modules support every route:
 
-* ``server`` takes a request, or turns it away: too many requests, or a node that is out of service.
-* ``routes`` has the declaration of a route, and ``gate`` enforces it. ``entrances`` and ``signatures`` identify the
-  caller, and ``rights`` has the rules for what people, programs and staff may see.
-* ``office_looks`` notes which patients an office has seen, and ``security_log`` writes the events for a SIEM.
-* ``replies`` has the errors (``ProblemError``), reads parameters and writes answers.
-* ``services`` has the parts of the node.
+* ``server`` accepts requests, or rejects them when the node is overloaded or out of service.
+* ``routes`` declares each route's access policy, and ``middleware`` enforces it. ``authentication`` and ``signatures``
+  identify the caller. ``authorization`` decides what people, service clients and staff may see.
+* ``staff_access_events`` logs which patients staff have viewed, and ``security_log`` writes the events for a SIEM.
+* ``responses`` has the errors (``ProblemError``), parses parameters and encodes responses.
+
+Routes reach the node's components through ``node.hospital.services``.
 """

@@ -71,22 +71,22 @@ log = logging.getLogger("caretrace.http")
 
 # --- Lists of accesses ------------------------------------------------------------------------------------------------
 
-Fold = Annotated[bool, Query(description="combine lines that repeat each other on this page")]
+Fold = Annotated[bool, Query(description="combine repeated entries on this page")]
 Also = Annotated[
     str, Query(max_length=256, description="other actions to list too, with commas: list-records,hold-record")
 ]
 
-# A client that uses no pages gets all lines, as in 0.1.0. This is more than the command line of 0.1.0 can read in its
-# 32 MiB.
+# A client that does not paginate gets all entries, as in 0.1.0. This is more than fits the 32 MiB limit of the 0.1.0
+# command line.
 LINES_MAX = 50_000
-Limit = Annotated[int, Query(ge=1, le=LINES_MAX, description="number of lines of the trail after which a page ends")]
+Limit = Annotated[int, Query(ge=1, le=LINES_MAX, description="number of audit trail entries after which a page ends")]
 
 
 class Accesses:
     """The routes about requests to read records. They only read."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -110,10 +110,10 @@ class Accesses:
     ) -> AccessPage:
         """The results of all requests to read a patient's records, or of a practitioner's, by their last time.
 
-        Pages work as for trails. Lines of two pages repeat each other if all fields in ``folded_by`` are equal.
+        Pages work as for trails. Entries on different pages are repeats if all fields in ``folded_by`` are equal.
         """
         if bool(patient) is bool(practitioner):
-            raise ProblemError(400, "request.invalid", "name a patient or a practitioner", field="patient")
+            raise ProblemError(400, "request.invalid", "give either a patient or a practitioner", field="patient")
         subject = person(patient or practitioner, "patient" if patient else "practitioner")
         head, unreachable = self._ledger.head.header, self._unreachable()
         lines = Lines(self._ledger.state, head.time_ms, unreachable, is_folded=fold)
@@ -178,7 +178,7 @@ Rest = Annotated[str, Header(alias="range", max_length=64, description="bytes=N-
 
 
 class KeyQuestion(msgspec.Struct):
-    """``builds_view``: the researcher's program removes the names from a record by itself."""
+    """Options of a key request. ``builds_view``: the researcher's client de-identifies the record itself."""
 
     builds_view: bool = False
 
@@ -187,7 +187,7 @@ class Readings:
     """The routes that fetch keys and contents from custodians: of one record, or of several with one permit."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._transactions = Transactions(services)
 
@@ -198,7 +198,7 @@ class Readings:
         body=OPTIONAL.of(KeyQuestion),
     )
     async def key(self, access: AccessId, request: Request) -> RecordKey:
-        """Have the custodian serve the access, and return the record's key, sealed to the reader.
+        """Have the custodian serve the access, and return the record's data key, wrapped for the reader.
 
         A custodian of 0.5.0 also gives a study the key. The node passes that on only for `{"builds_view": true}`.
         """
@@ -216,7 +216,7 @@ class Readings:
 
     @route(operations.STUDY_VIEW.name, reveals=Reveals.CONTENT, people=authorization.reader_of_access)
     async def view(self, access: AccessId) -> StudyView:
-        """Have the custodian serve a study's access, and return the record without names, sealed to the reader."""
+        """Have the custodian serve a study's access and return the de-identified record, encrypted for the reader."""
         try:
             released = await self._services.study_data.views.fetch(typed(IdKind.ACCESS, access, "access"))
         except (WithheldError, CustodianUnreachableError) as error:
@@ -243,7 +243,9 @@ class Readings:
             raise reading_problem(error) from None
         size_bytes = first.size_bytes
         if asked and start >= size_bytes:
-            problem = ProblemError(416, "http.range", f"it has {size_bytes} bytes").response()
+            problem = ProblemError(
+                416, "http.range", f"the range starts past the end: the ciphertext has {size_bytes} bytes"
+            ).response()
             problem.headers["content-range"] = f"bytes */{size_bytes}"
             return problem
 
@@ -251,7 +253,7 @@ class Readings:
             chunk, offset = first, start + len(first.data)
             while offset < size_bytes:
                 following: list[Chunk] = []
-                # Fetch the next piece while the client receives the current one, because both wait for another machine.
+                # Fetch the next chunk while the client receives the current one, because both wait for another machine.
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._follow, raw, offset, size_bytes, following)
                     await write(chunk.data)
@@ -267,7 +269,7 @@ class Readings:
         return StreamedResponse(pull, OCTETS, headers, 206 if asked else 200)
 
     async def _follow(self, access: bytes, offset: int, size_bytes: int, following: list[Chunk]) -> None:
-        """Fetch the next piece of a record's ciphertext. Add none if that fails."""
+        """Append the next chunk of a record's ciphertext to ``following``, unless fetching fails."""
         try:
             chunk = await self._services.reader.fetch_chunk(access, offset)
         except (WithheldError, CustodianUnreachableError) as error:
@@ -276,7 +278,7 @@ class Readings:
         if chunk.size_bytes == size_bytes:
             following.append(chunk)
         else:
-            log.warning("the content for access %s changed its size on the way", access.hex())
+            log.warning("the content for access %s changed size during the transfer", access.hex())
 
     @route(
         operations.READ_MANY.name,
@@ -288,7 +290,7 @@ class Readings:
     async def read(self, request: Request, contents: Contents = False) -> ServedReads:
         """Submit a signed ``access.request/2``, and return the keys of all permitted records.
 
-        The body is the envelope. If it is sent again, the answer has the same permit while that is valid.
+        The body is the envelope. If it is sent again, the response has the same permit while that is valid.
         """
         envelope = await request.body()
         try:
@@ -296,7 +298,7 @@ class Readings:
         except DecodeError as error:
             raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
         if transaction.method.name != METHOD:
-            raise ProblemError(400, "request.invalid", f"this takes a call of {METHOD}", field="method")
+            raise ProblemError(400, "request.invalid", f"this route requires an {METHOD} transaction", field="method")
         ledger, tx_id = self._services.ledger, transaction.id
         if not ledger.contains(tx_id):
             (answer,) = await self._services.submit((envelope,))
@@ -310,7 +312,7 @@ class Readings:
             said, hint = explain(outcome)[1], hint_of(outcome.code)
             raise ProblemError(403, outcome.code, said, hint=hint, transaction=tx_id.hex())
         decided = outcome.events[0]
-        assert isinstance(decided, ReadsDecided), "so the call says what it did"
+        assert isinstance(decided, ReadsDecided), "a successful read request emits ReadsDecided"
         if asker(request) not in (None, decided.requester):
             raise not_yours()
         try:
@@ -332,7 +334,7 @@ class Readings:
 
     async def _read(self, record: bytes, read: OpenedRead) -> ServedRead:
         entry = RECORDS.get(self._services.ledger.state, record)
-        assert entry is not None, "a permit is for a record that stands"
+        assert entry is not None, "a permit is for an existing record"
         return ServedRead(
             record=show_id("record", record),
             access=show_id("access", read.access),
@@ -347,8 +349,8 @@ class Readings:
 def reading_problem(error: WithheldError | CustodianUnreachableError) -> ProblemError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
-        detail = f"{error}; so since {show_time_ms(error.since_ms)}"
-        hint = "ask again while the permit lives"
+        detail = f"{error}; unreachable since {show_time_ms(error.since_ms)}"
+        hint = "try again before the permit expires"
         return ProblemError(503, error.code, detail, hint=hint, retry_after_s=RETRY_AFTER_S)
     return ProblemError(_STATUSES.get(error.code, 403), error.code, str(error), hint=hint_of(error.code))
 

@@ -1,4 +1,4 @@
-"""The routes about the hospital's own access log: its systems add lines, and patients see them beside their trail."""
+"""The routes of the hospital's access log: its systems add entries, and patients see them beside their trail."""
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -118,14 +118,14 @@ T = TypeVar("T")
 log = logging.getLogger("caretrace.own_log")
 
 
-# --- Adding lines -----------------------------------------------------------------------------------------------------
+# --- Adding entries ---------------------------------------------------------------------------------------------------
 
-Source = Annotated[str, Query(max_length=64, description="the source's name; a program's own name replaces it")]
+Source = Annotated[str, Query(max_length=64, description="log source; a service client's own name overrides it")]
 DISK_AGAIN_S = 30
 
 
 class IdsToForget(msgspec.Struct, forbid_unknown_fields=True):
-    """The patient, or the hospital numbers, that the log must forget."""
+    """The patient, or the MRNs (``numbers``), that the access log must forget."""
 
     patient: str = ""
     numbers: tuple[str, ...] = ()
@@ -138,7 +138,7 @@ class LogIntake:
     """The routes by which the hospital's own systems and its operator add to its access log."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._log = services.own_log
 
@@ -149,8 +149,8 @@ class LogIntake:
         body=_EVENTS,
     )
     async def events(self, request: Request, source: Source = "") -> Receipt:
-        """Add a source's events to this member's own log: FHIR AuditEvents, ATNA messages, or a table."""
-        # Attack: a program reports accesses in the name of another system.
+        """Add a source's events to this member's access log: FHIR AuditEvents, ATNA messages, or a table."""
+        # Attack: a service client reports accesses in the name of another system.
         name = _checked_name(request.scope["login"].client if "login" in request.scope else source)
         delivery = Delivery(BytesIO(await request.body()).read, self._services.log_sources.get(name, LogSource()))
 
@@ -174,14 +174,19 @@ class LogIntake:
 
     @route("POST /v1/audit/gaps", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GapReport))
     async def gap(self, request: Request) -> NotedGap:
-        """Note a ``gap`` in the ATNA messages of the client with these ``names``, or without names of all clients."""
+        """Log a ``gap`` in the ATNA messages of the client with these ``names``, or without names of all clients."""
         report = await read_body(request, GapReport)
         all_clients = [name for name, each in self._services.log_sources.items() if each.client]
         sources, gap = [self._source_of(report.names)] if report.names else all_clients, report.gap
         await _storing(lambda: self._log.note_gap(sources, gap))
         for name in sources:
             times = show_time_ms(gap.from_ms), show_time_ms(gap.to_ms)
-            log.warning("the access log may lack events of %s from %s to %s: %s", name, *times, GAP_CAUSES[gap.cause])
+            log.warning(
+                "the access log may be missing events from %s between %s and %s: %s",
+                name,
+                *times,
+                GAP_CAUSES[gap.cause],
+            )
         return NotedGap(sources=sources)
 
     def _source_of(self, client: Sequence[str]) -> str:
@@ -201,7 +206,7 @@ class LogIntake:
 
     @route("GET /v1/audit/queue-key", reveals=Reveals.NOTHING, certified=True)
     async def queue_key(self) -> QueueKey:
-        """The member's public ``key`` (base64). The gateway sends ATNA messages ``sealed`` to it."""
+        """The member's public ``key`` (base64). The gateway encrypts queued ATNA messages (``sealed``) for it."""
         return QueueKey(self._services.custodian.encryption_key)
 
     def _take(self, name: str, events: Sequence[Found], *, is_atomic: bool = False) -> Intake:
@@ -221,13 +226,13 @@ class LogIntake:
             self._log.note_refused(name, intake.report.refused, reasons[-1], now_ms())
         if unplaced := sum(intake.report.unplaced.values()):
             reason = f"{UNPLACED} ({unplaced_text(intake.report)})"
-            log.warning("%d events of %s give no line: %s", unplaced, name, reason)
+            log.warning("%d events from %s produced no log entry: %s", unplaced, name, reason)
             self._log.note_refused(name, unplaced, reason, now_ms())
         return intake
 
     @route("POST /v1/audit/owners", reveals=Reveals.IDENTITY, body=JSON.of(OwnersQuestion).up_to(BODY_BYTES_MAX))
     async def owners(self, request: Request) -> KnownOwners:
-        """The patients of those ``names`` that this node knows: hospital numbers, and a source's ids of records."""
+        """Resolve ``names`` (MRNs, and a log source's record ids) to the patients that this node knows."""
         asked = await read_body(request, OwnersQuestion)
         return KnownOwners(owners=await in_thread(self._owners, asked.source, asked.names))
 
@@ -255,7 +260,7 @@ class LogIntake:
 
     @route("POST /v1/audit/lines", reveals=Reveals.NOTHING, body=JSON.of(Batch).up_to(BODY_BYTES_MAX))
     async def lines(self, request: Request) -> StoredLines:
-        """Add ``accesses`` to this member's own log, as `caretrace audit import` sends them. Say which were ``new``."""
+        """Add ``accesses`` from `caretrace audit import` to this member's access log. Report which were ``new``."""
         batch, now_ms = await read_body(request, Batch), self._services.wall_ms()
 
         def store() -> StoredLines:
@@ -268,12 +273,12 @@ class LogIntake:
 
     @route("GET /v1/audit/sources", reveals=Reveals.NETWORK)
     async def sources(self) -> Sources:
-        """When each source of this member's own log last delivered, its refused events, and its newest ``gaps``."""
+        """When each source of the access log last delivered, its refused events, and its newest ``gaps``."""
         return Sources(await _storing(self._log.sources), zone_name(self._services.log_sources))
 
     @route("POST /v1/audit/forget", reveals=Reveals.IDENTITY, body=JSON.of(IdsToForget))
     async def forget(self, request: Request) -> ForgottenIds:
-        """Make this member's own log forget a ``patient`` (a DID, with all their numbers), or some ``numbers``."""
+        """Make this member's access log forget a ``patient`` (a DID, with all their MRNs), or MRNs (``numbers``)."""
         asked = await read_body(request, IdsToForget)
         try:
             ids = [
@@ -286,7 +291,7 @@ class LogIntake:
         try:
             done = await self._services.forgetting.forget("log", did, ids + own)
         except LogError as error:
-            raise _unusable(error, "repair that; the node then finishes this request by itself") from None
+            raise _unusable(error, "fix the cause; the node then finishes this request automatically") from None
         log.warning("the access log has forgotten %d ids of a patient, at the operator's request", done.found)
         ids += [encode_did(did), *own] if did else []
         return ForgottenIds(ids=ids, forgotten=done.found, kept_by=done.kept_by, searches_done=done.are_notes_done)
@@ -297,7 +302,7 @@ async def _storing(work: Callable[[], T]) -> T:
     try:
         return await in_thread(work)
     except FormError as error:
-        detail = f"the body cannot be read: {error}. Nothing of it is stored"
+        detail = f"the body cannot be read: {error}. Nothing was stored"
         raise ProblemError(400, error.code, detail, hint=error.hint) from None
     except LogError as error:
         raise _unusable(error, "send the same events again later") from None
@@ -312,7 +317,10 @@ def _unusable(error: LogError, hint: str) -> ProblemError:
 def _events_in(messages: Iterable[bytes | None], source: LogSource) -> Iterator[Found]:
     for message in messages:
         if message is None:
-            yield "message", EventError("AuditMessage", "the gateway has sealed it to a key that this node lacks")
+            yield (
+                "message",
+                EventError("AuditMessage", "the gateway encrypted it for a key that this node does not have"),
+            )
             continue
         try:
             yield from Delivery(BytesIO(message).read, msgspec.structs.replace(source, columns={}))
@@ -340,21 +348,21 @@ def _check_accesses(accesses: Sequence[Access], now_ms: int) -> None:
         _checked_name(source)
 
 
-# --- A patient's lines in this member's log ---------------------------------------------------------------------------
+# --- A patient's entries in this member's log -------------------------------------------------------------------------
 
-SealNumber = Annotated[int | None, Query(ge=0, le=1 << 62, description="the next of the page before")]
+SealNumber = Annotated[int | None, Query(ge=0, le=1 << 62, description="`next` from the previous page")]
 
 
 class LogLines:
-    """The route that shows a patient's lines, with their proofs."""
+    """The route that lists a patient's access log entries, with their Merkle proofs."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
 
     @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=authorization.patient_in_path, view=OWN_FILES)
     async def log(self, request: Request, did: PathDid, seal: SealNumber = None) -> LogPage:
-        """How often this member has released keys of a patient's records again, with the proofs to its seals."""
+        """This member's repeated key releases for a patient's records, with proofs against its checkpoints."""
         await refuse_limited(request, self._services, person(did, "did"))
         try:
             page = await in_thread(self._services.own_log.page, encode_did(person(did, "did")), seal)
@@ -373,24 +381,24 @@ class LogLines:
         return names | {"actor": reader, "member": found.member}
 
 
-# --- A patient's one list of accesses ---------------------------------------------------------------------------------
-# It joins the trails of all their DIDs, and the hospitals' own logs.
+# --- A patient's combined access history ------------------------------------------------------------------------------
+# It joins the trails of all their DIDs, and the hospitals' access logs.
 
 PAGE_LINES = 300
 SUMMARY_PAGES_MAX = 10
 PASSES_MAX = 16
-Number = Annotated[str, Query(max_length=512, description="instead of a DID: a hospital number, as SYSTEM|VALUE")]
+Number = Annotated[str, Query(max_length=512, description="instead of a DID: an MRN, as SYSTEM|VALUE")]
 Passes = Annotated[
     tuple[str, ...], Query(alias="pass", max_length=PASSES_MAX, description="lets this node ask other members")
 ]
-Before = Annotated[int, Query(ge=0, le=END_MS, description="the next of the page before")]
+Before = Annotated[int, Query(ge=0, le=END_MS, description="`next` from the previous page")]
 Limit = Annotated[int, Query(ge=1, le=PAGE_LINES_MAX, description="a page ends with the time of this entry")]
-Trails = Annotated[Literal["all", "linked", "none"], Query(description="whose lines of the ledger to include")]
+Trails = Annotated[Literal["all", "linked", "none"], Query(description="whose audit trails to include")]
 Member = Annotated[str, Query(max_length=32, description="the member of a log")]
-Short = Annotated[str, Query(max_length=16, description="as the list has it")]
-LineProof = Annotated[Response, Content(MSGPACK, "The line with its proof: docs/spec/access-log.md.")]
+Short = Annotated[str, Query(max_length=16, description="the short id from the access history")]
+LineProof = Annotated[Response, Content(MSGPACK, "The entry with its inclusion proof: docs/spec/access-log.md.")]
 _Look = LedgerLook | EhrLook | RepeatLook
-Start = Annotated[int | None, Query(ge=0, le=END_MS, description="the next of the page before")]
+Start = Annotated[int | None, Query(ge=0, le=END_MS, description="`next` from the previous page")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -402,9 +410,9 @@ class _Whose:
 
 async def _whose(patient: PatientDid = "", number: Number = "", passes: Passes = ()) -> _Whose:
     if bool(patient) is bool(number):
-        raise ProblemError(400, "request.invalid", "give either a patient or a number", field="patient")
+        raise ProblemError(400, "request.invalid", "give either a patient or an MRN (number)", field="patient")
     if number and ("|" not in number or is_did(number)):
-        raise ProblemError(400, "request.invalid", "write the number as SYSTEM|VALUE", field="number")
+        raise ProblemError(400, "request.invalid", "write the MRN as SYSTEM|VALUE", field="number")
     return _Whose(patient, number, passes)
 
 
@@ -412,7 +420,7 @@ Whose = Annotated[_Whose, Depends(_whose)]
 
 
 class _Person(NamedTuple):
-    """A patient's DIDs, or their hospital number if they have no key; and the valid passes by DID."""
+    """A patient's DIDs, or their MRN if they have no key; and the valid passes by DID."""
 
     ids: list[str]
     passes: dict[str, str]
@@ -426,10 +434,10 @@ class _Part(NamedTuple):
 
 
 class AccessHistoryRoutes:
-    """The routes of the one list. They only read."""
+    """The read-only routes of a patient's combined access history."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._member = services.custodian.member
@@ -444,10 +452,10 @@ class AccessHistoryRoutes:
         limit: Limit = PAGE_LINES,
         trails: Trails = "all",
     ) -> LookPage:
-        """Who has looked at a patient's data, through CareTrace or in a hospital's own system; the newest first."""
+        """Who has accessed a patient's data, through CareTrace or in a hospital's own system; the newest first."""
         head, first = self._ledger.head.header, person(whose.patient, "patient") if whose.patient else None
         delegate = await trail_viewer(request, self._services, first)
-        # A hospital's own log has free text, and does not say which record a line is about.
+        # A hospital's access log has free text, and does not say which record an entry is about.
         is_withheld = isinstance(delegate, DelegateViewer)
         who = _Person([whose.patient], {}) if is_withheld else await self._person(request, whose)
         until_ms = before if period.until_ms is None else max(0, min(before, period.until_ms + 1))
@@ -479,7 +487,7 @@ class AccessHistoryRoutes:
 
     @route("GET /v1/looks/summary", reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
     async def summary(self, request: Request, whose: Whose, period: AskedPeriod) -> LookSummary:
-        """The same list by people: one entry for each person and kind of access in a period."""
+        """The access history grouped by person: one entry for each person and kind of access in a period."""
         pages = [await self.looks(request, whose, period, limit=PAGE_LINES_MAX)]
         while (before := pages[-1].next) is not None and len(pages) < SUMMARY_PAGES_MAX:
             pages.append(await self.looks(request, whose, period, before, PAGE_LINES_MAX))
@@ -498,7 +506,7 @@ class AccessHistoryRoutes:
 
     @route(SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
     async def seals(self, request: Request, whose: Whose, member: Member, log: Short, seal: Start = None) -> LogPage:
-        """The lines of one of the list's logs, with the proofs that none was changed or left out after its seal."""
+        """A patient's entries in one access log, with proofs that none was changed or omitted after its checkpoint."""
         page = await self._first(request, whose, member, SealsQuery(log, seal), LogPage)
         if page is None:
             raise not_found("log", "log.not_found")
@@ -506,11 +514,13 @@ class AccessHistoryRoutes:
 
     @route(PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=authorization.patient_or_readers, view=OWN_FILES)
     async def proof(self, request: Request, whose: Whose, member: Member, line: Short) -> LineProof:
-        """The proof of one sealed line of a hospital's own log, in MessagePack (spec/access-log.md)."""
+        """The inclusion proof of one access log entry in a checkpoint, as MessagePack (spec/access-log.md)."""
         proof = await self._first(request, whose, member, ProofQuery(line), bytes)
         if proof is None:
-            hint = "hospitals seal each hour, from protocol version 3 on"
-            raise ProblemError(404, "log.not_sealed", f"no seal of {member} has this line", field="line", hint=hint)
+            hint = "hospitals checkpoint their access logs hourly, from protocol version 3 on"
+            raise ProblemError(
+                404, "log.not_sealed", f"no checkpoint of {member} has this entry", field="line", hint=hint
+            )
         return Response(proof, media_type=MSGPACK)
 
     async def _person(self, request: Request, whose: _Whose) -> _Person:
@@ -566,7 +576,7 @@ class AccessHistoryRoutes:
     async def _first(
         self, request: Request, whose: _Whose, member: str, query: SealsQuery | ProofQuery, form: type[T]
     ) -> T | None:
-        """Return a member's answer for the first of a person's ids that has one."""
+        """Return a member's response for the first of a person's ids that has one."""
         who = await self._person(request, whose)
         try:
             for patient in (each for each in who.ids if self._may_ask(who, member, each)):
@@ -600,7 +610,7 @@ class AccessHistoryRoutes:
         about.state = "no-log" if not found.period else "listed" if found.knows_number else "no-number"
         about.sources = found.sources
         about.names, about.reason, about.logs = found.names, found.reason or None, list(found.logs)
-        # Attack: a member answers with lines of other times, so that the pages never end.
+        # Attack: a member returns entries outside the period, so that the pages never end.
         lines = [each for each in found.lines if query.from_ms <= each.line.time_ms < query.until_ms]
         entries = [(each.line.time_ms, self._entry(about, each)) for each in lines]
         return about, _Part(entries, found.has_more and bool(lines))
@@ -614,7 +624,7 @@ class AccessHistoryRoutes:
         )
 
     async def _trail(self, viewer: Viewer | None, did: bytes, query: LinesQuery) -> _Part:
-        """Return the newest lines about accesses in a DID's trail, as far as the viewer may see them."""
+        """Return the newest access entries in a DID's trail, as far as the viewer may see them."""
         ledger, head, text = self._ledger, self._ledger.head.header, encode_did(did)
         lines, times = Accesses(ledger.state, head.time_ms, {}, is_folded=False), list[int]()
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0

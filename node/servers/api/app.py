@@ -98,7 +98,7 @@ from storage.database import DatabaseError, HistoryError
 
 REQUESTS_MAX = 128
 PEOPLES_REQUESTS_MAX = 64
-# Programs verify a receipt after these writes. A recall is urgent, and /v1/transactions looks at each call itself.
+# Clients verify a receipt after these writes. A recall is urgent, and /v1/transactions checks each transaction itself.
 _PROVEN_WRITES = re.compile(rf"/v1/(records(/[^/]+/refile)?|accesses|mixed-up-records)|{ACTS}/(?!recall$)[^/]+")
 _OF_GOODS = (Products, PharmacyCounter, PharmacyArrivals, PharmacyNotices, Implants)
 PARTS = (
@@ -152,7 +152,7 @@ class Node:
     """The routes about the node itself."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
 
     @route(STATUS.name, reveals=Reveals.NETWORK, people=authorization.anyone, offices=[DESK, OFFICER])
@@ -165,7 +165,7 @@ class Node:
         return status
 
     async def count_program(self, request: Request) -> None:
-        """Count the program that sends a write."""
+        """Record the protocol version of the client that sends a write."""
         if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
             record_client_version(self._services.older_programs, request, self._services.wall_ms())
 
@@ -177,9 +177,9 @@ class Node:
         """
         height = await self._services.catch_up()
         if height is None:
-            detail = "no majority has said in time that nothing is missing here; only one whose members do not lie can"
+            detail = "no majority confirmed in time that this node is up to date; only Raft supports this check"
             raise ProblemError(
-                503, "read.unconfirmed", detail, hint="under pbft read a value with its proof", retry_after_s=1
+                503, "read.unconfirmed", detail, hint="with PBFT, read a value with its proof", retry_after_s=1
             )
         return ConfirmedHeight(height=height)
 
@@ -235,7 +235,7 @@ def create_app(services: Services, people_url: str = "", *, other_urls: Sequence
 
 
 def error_handlers(services: Services) -> ErrorHandlers:
-    """Return the answers to the errors that a node's gates and routes expect."""
+    """Return the handlers for the errors that a node's middleware and routes expect."""
     return {
         ProblemError: answer_problem,
         FilingError: answer_filing_error,
@@ -248,7 +248,7 @@ def error_handlers(services: Services) -> ErrorHandlers:
 
 
 def create_routes(services: Services, people_url: str) -> tuple[FastAPI, RouteTable]:
-    """Return a node's routes and their declarations. The caller puts a gate in front of them.
+    """Return a node's routes and their declarations. The caller adds the access control middleware.
 
     Raises:
         DeclarationError: a route has no declaration.
@@ -300,7 +300,7 @@ class _Health:
 
     @route("GET /livez", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
     async def live(self, _: Request) -> Reply[Liveness]:
-        """200 while the process and its disk answer; else 503, and the node should move to another machine."""
+        """200 while the process and its disk respond; else 503, and the node should move to another machine."""
         return reply(Liveness(live=True)) if self._is_live() else reply(Liveness(live=False), 503)
 
     @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True, other_statuses=[503])
@@ -313,7 +313,7 @@ class _Health:
 
 
 def _metrics_reply(text: bytes) -> Response:
-    """Answer with metrics in the format of Prometheus."""
+    """Respond with metrics in the format of Prometheus."""
     return Response(text, media_type="text/plain; version=0.0.4")
 
 

@@ -1,4 +1,4 @@
-"""The node's two entrances without tokens: the operator's socket, and the network, where people sign their requests."""
+"""Authenticates callers without tokens: the operator on the Unix socket, and people by their request signatures."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -23,10 +23,10 @@ from node.servers.api.staff_access_events import OfficeHolder, OfficeLooks
 
 
 class NodeEntrance(Entrance):
-    """What all entrances of a node share."""
+    """Base class of a node's authenticators."""
 
     def __init__(self, name: str, table: RouteTable, services: Services) -> None:
-        """Lead to the routes of a node. The security log calls this entrance ``name``."""
+        """Guard the routes in ``table``. ``name`` identifies this authenticator in the security log."""
         super().__init__(table, SecurityLog(name, services.wall_ms), services.record_bytes_max)
         self._services = services
         self._looks = OfficeLooks(services)
@@ -34,7 +34,7 @@ class NodeEntrance(Entrance):
 
     @override
     async def note(self, route: Route, request: Request, answer: bytes) -> None:
-        """Store which patients an office's holder is about to see."""
+        """Log which patients a user with a staff role is about to see."""
         parameters = {**request.query_params, **request.path_params}
         await self._looks.note(request.scope["office"], route, parameters, answer)
 
@@ -68,13 +68,13 @@ class OperatorEntrance(NodeEntrance):
     """The Unix socket. Its owner can read the database anyway, and may use every route."""
 
     def __init__(self, table: RouteTable, services: Services) -> None:
-        """Lead to the routes of a node."""
+        """Guard the routes in ``table``."""
         super().__init__("operator", table, services)
 
     @asynccontextmanager
     @override
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
-        """Limit a request to what concerns the member, and note it as an office's look, if it asks for that."""
+        """Limit a request to the member's data, and log it under a staff role, if its headers ask for that."""
         self._require_in_service(request)
         # The pages of ``caretrace web`` have no login. The officer's own routes take a name from their request.
         office = request.headers.get(OFFICE_HEADER, "")
@@ -88,7 +88,7 @@ class OperatorEntrance(NodeEntrance):
 
 
 class PeoplesEntrance(NodeEntrance):
-    """The network, where patients and practitioners sign each request."""
+    """Authenticates patients and practitioners on the network, who sign each request."""
 
     def __init__(self, table: RouteTable, services: Services, urls: Sequence[str]) -> None:
         """Accept requests that were signed for one of ``urls``."""
@@ -98,7 +98,7 @@ class PeoplesEntrance(NodeEntrance):
     @asynccontextmanager
     @override
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
-        """Check the signature and the route's rule. The body of a stranger is not read."""
+        """Check the signature and the route's rule. The body of an unauthenticated request is not read."""
         self._require_in_service(request)
         if route and route.anybody:
             yield

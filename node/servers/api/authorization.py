@@ -2,7 +2,7 @@
 
 * The rules limit patients and practitioners to data that concerns them. The first line of a rule's docstring goes into
   docs/security/access.md. ``StaffNames`` says whose names they may learn.
-* ``limit_to_member`` limits a member's programs and staff to what concerns that member.
+* ``limit_to_member`` limits a member's service clients and staff to what concerns that member.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
@@ -65,7 +65,7 @@ class Caller:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Inquiry:
-    """One request: the caller, the parameters, and the time."""
+    """The input of an authorization rule: the request's caller, parameters and time."""
 
     caller: Caller
     path: Mapping[str, str]
@@ -88,7 +88,7 @@ class Inquiry:
         return isinstance(who, Practitioner) and acts_for(self.member, who.member, self.state)
 
     def is_patients(self, patient: bytes, scope: str = "read") -> bool:
-        """Whether the caller is this patient, or may act for them in this matter."""
+        """Whether the caller is this patient, or may act for them within ``scope``."""
         did = self.caller.did
         return did == patient or may_act(self.state, patient, did, scope, self.time_ms // 1000)
 
@@ -118,7 +118,7 @@ def anyone(_: Inquiry) -> bool:
 
 
 def signer_of_body(_: Inquiry) -> bool:
-    """Anyone who sends a signed call or statement; the route checks that signature."""
+    """Anyone who sends a signed transaction or statement; the route checks that signature."""
     return True
 
 
@@ -213,8 +213,8 @@ def acquaintances(asked: Inquiry) -> bool:
     speaker = load_speaker(asked.state, person(asked.path["did"], "did"))
     if speaker is None or isinstance(speaker[1], Practitioner) or asked.is_close(speaker[0]):
         return True
-    # Practitioners who open an emergency seal their words to the patient and the patient's hospitals. Patients seal
-    # links to their delegates.
+    # Practitioners encrypt a break-glass justification for the patient and the patient's hospitals. Patients encrypt
+    # links for their delegates.
     return isinstance(asked.caller.person, Practitioner) or speaker[0] in DELEGATES.get(asked.state, asked.caller.did)
 
 
@@ -351,11 +351,11 @@ def askers_of_check(asked: Inquiry) -> bool:
     return record is not None and (asked.is_patients(record.patient, "consent") or asked.is_patients(record.patient))
 
 
-# --- Applying the rules to the things in an answer --------------------------------------------------------------------
+# --- Applying the rules to the objects in a response ------------------------------------------------------------------
 
 
 class GuardedTable(NamedTuple):
-    """The table that holds a kind of thing, and who may know of one."""
+    """The state table that holds a kind of object, and the rule for who may see one."""
 
     table: Table[Any, None, bytes]
     right: Right
@@ -375,11 +375,11 @@ THINGS = {
     IdKind.STUDY: GuardedTable(STUDIES, anyone),
     IdKind.TEAM: GuardedTable(CARE_TEAMS, parties_of_team),
 }
-"""The things that the node finds by their id. Links are not among them: the state keeps them under their patient."""
+"""The objects that the node finds by id. Links are not among them: the state keeps them under their patient."""
 
 
 def exists(state: StateReader, thing: IdKind, raw: bytes) -> bool:
-    """Tell whether the state has a thing of this kind with this id."""
+    """Tell whether the state has an object of this kind with this id."""
     entry = THINGS[thing].table.get(state, raw)
     return entry is not None and (not isinstance(entry, ConsentEntry) or entry.kind is thing)
 
@@ -417,7 +417,7 @@ def seen_records(request: Request, patient: bytes, services: Services) -> Callab
     """Return a function that tells whether the caller may know of one of a patient's records.
 
     Practitioners see the records that they may read, as far as this member knows what their holders would decide.
-    One that is closed only in doubt is listed too, so that its read names the gap.
+    A record that is denied only as a precaution is listed too, so that reading it reports the gap.
     """
     asked: Inquiry | None = request.scope.get("asked")
     is_patients = asked is None or asked.is_patients(patient)
@@ -472,7 +472,7 @@ def searched(query: Mapping[str, str], body: bytes) -> QueryParams:
 
 
 # --- Names of staff ---------------------------------------------------------------------------------------------------
-# Lines of trails bring their names with them. These rules are for names that people look up.
+# Audit trail entries already include names. These rules are for names that people look up.
 
 CHOICES_PER_DAY = 20
 _DAY_MS = 24 * 3600 * 1000
@@ -482,7 +482,7 @@ class StaffNames:
     """Knows whose names a caller may learn, and counts the strangers whom patients have looked up today."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._named = services.named
         self._day = 0
         self._choices: dict[bytes, set[bytes]] = {}
@@ -490,7 +490,7 @@ class StaffNames:
     async def may_learn(self, asked: Inquiry, did: bytes, member: str, *, is_choosing: bool) -> bool:
         """Tell whether the caller may learn the name of a practitioner of ``member``.
 
-        People know their colleagues, and those who are named in a line or a consent that they may see. Patients and
+        People know their colleagues, and those who are named in a trail or a consent that they may see. Patients and
         delegates may also look up a few strangers a day, to choose a practitioner for a consent (``is_choosing``).
         """
         me, who = asked.caller.did, asked.caller.person
@@ -571,17 +571,17 @@ def _share_a_line(ledger: Ledger, one: bytes, other: bytes) -> bool:
     return False
 
 
-# --- What a member's programs and staff may see -----------------------------------------------------------------------
-# Limits the operator's routes to what concerns this member, for its programs, its staff pages and its commands.
+# --- What a member's service clients and staff may see ----------------------------------------------------------------
+# Limits the operator's routes to what concerns this member, for its service clients, staff pages and commands.
 #
-# The token socket limits every program. On the operator's socket a client asks for the limit with a header: the owner
-# of that socket can read the database anyway. ``node.ledger.views.trail`` decides what concerns a member.
+# The token socket limits every service client. On the operator's socket a client asks for the limit with a header: the
+# owner of that socket can read the database anyway. ``node.ledger.views.trail`` decides what concerns a member.
 
 VIEWER_HEADER = "caretrace-viewer"
 PEOPLE_MAX = 32
 
 _PEOPLE = ("did", "patient", "practitioner")
-# The things that concern only some members, and what a route calls one that does not exist.
+# The objects that concern only some members, and what a route calls one that does not exist.
 _PERSONAL = {
     IdKind.ACCESS: "permit",
     IdKind.CASE: "emergency",
@@ -594,7 +594,7 @@ _PARAMETERS = {thing.parameter: thing for thing in _PERSONAL}
 
 
 def viewer_of(request: Request) -> Viewer | None:
-    """Return the viewer for whom a route must filter its answer; None if it need not filter."""
+    """Return the viewer for whom a route must filter its response; None if it need not filter."""
     viewer: Viewer | None = request.scope.get("viewer")
     return viewer
 
@@ -645,7 +645,7 @@ def viewer_in_header(request: Request, services: Services) -> Viewer | None:
 
 
 def limit_to_member(view: View, request: Request, viewer: Viewer, state: StateReader) -> None:
-    """Check the parameters of a viewer's request, and tell the route if it must filter its answer.
+    """Check the parameters of a viewer's request, and tell the route if it must filter its response.
 
     Raises:
         ProblemError: they name something that does not concern the viewer. The error is the same if it does not exist.

@@ -1,4 +1,4 @@
-"""The routes that freeze a patient's file, and that show and correct which other files may be the same person's."""
+"""The routes that freeze a patient's chart, and that list and correct its possible duplicates."""
 
 import logging
 
@@ -27,28 +27,28 @@ log = logging.getLogger("caretrace.custody")
 
 
 class FileClosures:
-    """The routes by which the operator corrects who can read a file."""
+    """The routes by which the operator corrects who can read a chart."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._closures, self._files = services.clearance.closures, services.clearance.other_files
 
     @route(operations.CHANGE_FREEZE.name, reveals=Reveals.REGISTRATION, body=JSON.of(FreezeChange))
     async def freeze(self, request: Request) -> Freezes:
-        """Close a file for everybody at once, or end this member's freeze. The answer has the file's freezes."""
+        """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes."""
         wish = await read_body(request, FreezeChange)
         did, cause = (
             known_patient(self._services, wish.patient),
             cause_of(self._services, request, wish.by, wish.reason),
         )
         await self._closures.freeze(did, cause, is_frozen=wish.frozen)
-        log.warning("%s has %s the file %s", cause.by, "frozen" if wish.frozen else "opened", wish.patient)
+        log.warning("%s has %s the chart %s", cause.by, "frozen" if wish.frozen else "unfrozen", wish.patient)
         return self._shown(await in_thread(self._closures.freezes, did, reads_only=True))
 
     @route(operations.FREEZES.name, reveals=Reveals.REGISTRATION)
     async def freezes(self) -> Freezes:
-        """The files that any member has frozen, the newest first."""
+        """The charts that any member has frozen, the newest first."""
         return self._shown(await in_thread(self._closures.frozen_files, reads_only=True))
 
     def _shown(self, found: list[StoredClosure]) -> Freezes:
@@ -68,9 +68,9 @@ class FileClosures:
 
     @route(operations.UNDO_CLAIM.name, reveals=Reveals.IDENTITY, body=JSON.of(WrongClaim))
     async def undo_claim(self, request: Request) -> UndoneClaim:
-        """Freeze a file that the wrong person has claimed. Without a ``patient``, register a new one without a key.
+        """Freeze a chart that the wrong person has claimed. Without a ``patient``, register a new one without a key.
 
-        Then give it the number and the records with ``POST /v1/patient-numbers/moves``. Both can be repeated.
+        Then give it the MRN and the records with ``POST /v1/patient-numbers/moves``. Both can be repeated.
         """
         services, wish = self._services, await read_body(request, WrongClaim)
         right = known_patient(services, wish.patient) if wish.patient else None
@@ -80,28 +80,28 @@ class FileClosures:
         try:
             right = moved_to or right or await services.registrar.register_in_place_of(wrong)
         except RegistrationError as error:
-            detail, hint = f"the file is frozen, but {error}", "run it again, or name the right patient with --to"
+            detail, hint = f"the chart is frozen, but {error}", "run it again, or name the right patient with --to"
             raise ProblemError(503 if error.is_passing else 409, error.code, detail, hint=hint) from None
         return UndoneClaim(number=number, frozen=encode_did(wrong), patient=encode_did(right))
 
     def _wrongly_claimed(self, number: str, right: bytes | None) -> tuple[bytes, bytes | None]:
-        """Return the claimed file of a number, and where the number is now if an earlier request has moved it."""
+        """Return the claimed chart of an MRN, and the MRN's new chart if an earlier request has moved it."""
         state, numbers = self._services.ledger.state, self._services.patient_numbers
         owner, moves = numbers.owner(number), numbers.moves(number)
         if owner is None:
-            raise ProblemError(404, "patient.unknown", "this hospital knows no patient by this number", field="number")
+            raise ProblemError(404, "patient.unknown", "this hospital has no patient with this MRN", field="number")
         is_target = owner == right or (right is None and is_unclaimed(state, owner))
         if is_target and moves and CLAIMS.get(state, moves[-1].source) and self._closures.freezes(moves[-1].source):
             return moves[-1].source, owner
         if owner == right or CLAIMS.get(state, owner) is None:
-            detail = "this number's file is the right patient's, or nobody has claimed it"
-            hint = "for a number that was linked to the wrong patient, use caretrace patient move-number"
+            detail = "no claim to undo: the chart with this MRN is unclaimed, or already belongs to that patient"
+            hint = "for an MRN that was linked to the wrong patient, use caretrace patient move-number"
             raise ProblemError(409, "claim.none", detail, field="number", hint=hint)
         return owner, None
 
     @route(operations.OTHER_FILES.name, reveals=Reveals.REGISTRATION)
     async def other_files(self, patient: PatientDid) -> OtherFileList:
-        """The files that may be the same person's as this one. Their exclusions apply to it."""
+        """The charts that may belong to the same person as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
         known = await in_thread(self._files.relations, known_patient(self._services, patient), reads_only=True)
         separated = dict(known.separated)
@@ -118,13 +118,13 @@ class FileClosures:
 
     @route(operations.SEPARATE_FILES.name, reveals=Reveals.REGISTRATION, body=JSON.of(Separation))
     async def separate(self, request: Request) -> OtherFileList:
-        """Note that one of these files is another person's. Its exclusions then no longer apply, for good."""
+        """Mark a possible match as another person's chart. Its exclusions then stop applying, permanently."""
         wish = await read_body(request, Separation)
         did, other = (known_patient(self._services, each) for each in (wish.patient, wish.other))
         known = await in_thread(self._files.relations, did, reads_only=True)
         if other not in known.namesakes:
             detail, hint = (
-                "this hospital does not take these two files for one person's",
+                "this hospital does not list these two charts as a possible match",
                 "list them: caretrace patient other-files",
             )
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)

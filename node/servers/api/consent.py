@@ -105,7 +105,7 @@ class Consents:
     """The routes about consents. None of them writes."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._genesis = services.genesis
@@ -254,7 +254,7 @@ class Consents:
         return ReadsCheck(refused=shown, height=head.height)
 
     async def _is_closed_to(self, requester: bytes, record: bytes) -> bool:
-        """Tell whether the requester is a guardian of the record's patient, and its holder keeps it from them."""
+        """Tell whether the requester is a guardian from whom the record holder withholds this record."""
         entry, limits = RECORDS.get(self._ledger.state, record), self._services.guardian_limits
         return entry is not None and record in (await limits.closed_to(requester, entry.patient)).records
 
@@ -285,7 +285,7 @@ class Consents:
             ) from None
         readings = try_draft(self._ledger, state, did, self._held.known)
         tried: list[TriedRead] = []
-        # In turns, because details of records are read from the disk, and a long trail must not delay agreement.
+        # In batches, because details of records are read from the disk, and a long trail must not delay consensus.
         while some := await in_thread(lambda: list(islice(readings, TRIED_PER_TURN)), reads_only=True):
             tried += some
         return DraftTrial(readings=tried, height=head.height)
@@ -311,7 +311,7 @@ class LabelRules:
     """The routes that turn a sensitivity into the tags by which a rule names it, and that show its records."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._labels = services.labels
 
@@ -333,7 +333,7 @@ class LabelRules:
 
     @route(operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders)
     async def label_keeper(self, patient: PatientDid) -> LabelKeeper:
-        """The member that writes the tags of a patient's rules by label, and the key to which questions are sealed."""
+        """The member that writes the tags of a patient's rules by label, and the key for encrypting requests to it."""
         with custody_problems():
             keeper = self._labels.keeper(person(patient, "patient"))
         return LabelKeeper(patient=patient, member=keeper.name, encryption_key=keeper.encryption_key.hex())
@@ -342,9 +342,9 @@ class LabelRules:
         operations.SEAL_LABEL_RULE.name, reveals=Reveals.CONSENTS, people=authorization.patient_or_deciders, body=PACKED
     )
     async def label_rule(self, request: Request, patient: PatientDid) -> SealedLabelRule:
-        """Pass a sealed question about a rule by label to the patient's hospital, and return its sealed answer.
+        """Relay an encrypted request for a label rule to the patient's hospital, and return its encrypted response.
 
-        The body is the question, as MessagePack bytes.
+        The body is the request, as MessagePack bytes.
         """
         refuse_excluded(request, self._services, person(patient, "patient"))
         try:
@@ -357,7 +357,7 @@ class LabelRules:
 
     @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=authorization.patient_or_readers)
     async def sensitive_records(self, request: Request, patient: PatientDid) -> SensitiveRecords:
-        """A patient's sensitive records, the newest first, with the topics whose exclusion would shut each.
+        """A patient's sensitive records, the newest first, with the topics whose exclusion would hide each.
 
         Only the patient's own hospital can read the labels of all hospitals, so only its node answers.
         """
@@ -375,13 +375,13 @@ class LabelRules:
         records, shown, clear = current_records(state, did), list[SensitiveRecord](), services.clearance.for_request()
 
         def is_open(record: tuple[bytes, object]) -> bool:
-            """The topics of a frozen file, or of a misfiled record, may be another person's."""
+            """The topics of a frozen chart, or of a misfiled record, may be another person's."""
             return not clear(record[0], None).closed
 
-        # In turns, so that a large file does not delay agreement.
+        # In batches, so that a large chart does not delay consensus.
         while some := await in_thread(lambda: dict(islice(records, PREVIEWED_PER_TURN)), reads_only=True):
             topics = await in_thread(find_topics, state, filter(is_open, some.items()), denials, known, reads_only=True)
-            # The topic of a result that waits for a conversation would tell the patient the result.
+            # The topic of a result under delayed release would tell the patient the result.
             waits = await services.waiting.until(list(topics))
             shown += [
                 SensitiveRecord(
@@ -406,7 +406,7 @@ class ConsentRequests:
     """The routes about requests for a consent. They only read."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -427,7 +427,7 @@ class ConsentRequests:
     ) -> ConsentRequestPage:
         """The requests to a patient, or those by a practitioner, the newest first, a page at a time."""
         if bool(patient) is bool(practitioner):
-            raise ProblemError(400, "request.invalid", "name a patient or a practitioner", field="patient")
+            raise ProblemError(400, "request.invalid", "give either a patient or a practitioner", field="patient")
         did = person(patient or practitioner, "patient" if patient else "practitioner")
         state, time_ms = self._ledger.state, self._ledger.head.header.time_ms
         keep = seen(request, state, "request")
@@ -438,7 +438,7 @@ class ConsentRequests:
 
     @route(operations.REQUEST.name, reveals=Reveals.CONSENTS, people=authorization.parties_of_request)
     async def request(self, request: RequestId) -> ConsentRequest:
-        """One request, and the practitioner's reason if it was sealed to this node's member."""
+        """One request, and the practitioner's reason if it was encrypted for this node's member."""
         shown = show_request(
             self._ledger.state, typed(IdKind.REQUEST, request, "request"), self._ledger.head.header.time_ms
         )

@@ -39,25 +39,25 @@ async def limited_caller(request: Request, services: Services, patient: bytes) -
 
 
 def withheld() -> ProblemError:
-    """Return the error for an answer that would tell a delegate what is hidden from them."""
+    """Return the error for a response that would tell a delegate what is hidden from them."""
     return ProblemError(403, WITHHELD, words_of(WITHHELD), hint=hint_of(WITHHELD))
 
 
 def refuse_excluded(request: Request, services: Services, patient: bytes) -> None:
-    """Refuse an excluded delegate an answer about rules or research that cannot be filtered.
+    """Refuse an excluded delegate a response about rules or research that cannot be filtered.
 
     Raises:
-        ProblemError: the caller is one.
+        ProblemError: the caller is an excluded delegate.
     """
     if excluded_caller(request, services, patient):
         raise withheld()
 
 
 async def refuse_limited(request: Request, services: Services, patient: bytes) -> None:
-    """Refuse an answer about records that cannot be filtered, such as a proof, if some are hidden from the caller.
+    """Refuse a response about records that cannot be filtered, such as a proof, if some are hidden from the caller.
 
     Raises:
-        ProblemError: some are.
+        ProblemError: some records are hidden.
     """
     if await limited_caller(request, services, patient):
         raise withheld()

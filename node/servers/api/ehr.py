@@ -1,4 +1,4 @@
-"""The operator's routes about the source: its status, its problems, single files, and Bulk Data exports."""
+"""The operator's routes for the EHR connector: its status, its problems, single charts, and Bulk Data exports."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -39,7 +39,7 @@ from node.servers.api.routes import BINARY, JSON, Reveals, route
 
 EXPORT_BYTES_MAX = 160 << 20
 UNCLEAR = "record.unclear"
-Who = Annotated[str, Query(max_length=512, description="the hospital's number of the patient, or their DID")]
+Who = Annotated[str, Query(max_length=512, description="the patient's MRN or DID")]
 
 
 class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
@@ -54,10 +54,10 @@ class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class SourceRoutes:
-    """The routes of ``caretrace source``."""
+    """The routes of the EHR connector, which commands and paths call ``source``."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's source."""
+        """Use a node's EHR connector."""
         self._services, self._source = services, services.source
 
     @route(operations.SOURCE.name, reveals=Reveals.NOTHING)
@@ -80,20 +80,20 @@ class SourceRoutes:
 
     @route(operations.PROBLEMS.name, reveals=Reveals.IDENTITY)
     async def source_problems(self, limit: Annotated[int, Query(ge=1, le=10_000)] = 200) -> SourceProblems:
-        """The entries of the EHR that were not filed, and the messages that were refused, the newest first."""
+        """The entries of the EHR that were not ingested, and the messages that were refused, the newest first."""
         found = await self._source.problems()
         return SourceProblems(problems=[await self._shown(*each) for each in found[:limit]], count=len(found))
 
     @route(operations.COPIED_FILE.name, reveals=Reveals.IDENTITY)
     async def source_file(self, patient: Who) -> SourceFile:
-        """How far a patient's file is copied."""
+        """How far a patient's chart is synchronised from the EHR."""
         return await self._file(await self._patient(patient))
 
     @route(operations.PULL_FILE.name, reveals=Reveals.IDENTITY, body=JSON.of(FileToPull), status=202)
     async def pull_file(self, request: Request) -> SourceFile:
-        """Have the file of a ``patient`` compared with the EHR now. ``answers`` has ``new`` or a record by entry.
+        """Synchronise the chart of a ``patient`` from the EHR now. ``answers`` maps entries to ``new`` or a record.
 
-        ``other_person`` takes a number out of the file, and withdraws the records that came from its patient.
+        ``other_person`` removes an MRN from the chart, and withdraws the records that came with that MRN.
         """
         wish = await read_body(request, FileToPull)
         patient = await self._patient(wish.patient)
@@ -106,7 +106,7 @@ class SourceRoutes:
         asked = {each.entry for each in (await self._source.progress.of(patient)).problems if each.code == UNCLEAR}
         for entry, answer in wish.answers.items():
             if entry not in asked:
-                raise ProblemError(400, "request.invalid", f"there is no question about {entry}", field="answers")
+                raise ProblemError(400, "request.invalid", f"{entry} is not waiting for a decision", field="answers")
             if answer != NEW:
                 typed(IdKind.RECORD, answer, "answers")
         await self._source.request(patient, wish.answers)
@@ -114,7 +114,7 @@ class SourceRoutes:
 
     @route(operations.FILE_EXPORT.name, reveals=Reveals.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
     async def take_export(self, request: Request) -> ExportedPatient:
-        """File one patient's part of a Bulk Data export. Doing it again changes nothing.
+        """Ingest one patient's part of a Bulk Data export. Doing it again changes nothing.
 
         The body is a MessagePack map: ``name`` is ``Patient/id``, and ``patient`` and ``resources`` are lines of the
         export. With ``registers`` false, the node registers no patient without a key.
@@ -148,7 +148,7 @@ class SourceRoutes:
 
     @route(operations.REPORT_EXPORT.name, reveals=Reveals.NOTHING, body=JSON.of(ExportReport))
     async def take_report(self, request: Request) -> SourceStatus:
-        """Note what an export covers, and its ``failures``. Readers see these as gaps until an export repeats them."""
+        """Log what an export covers, and its ``failures``. Readers see these as gaps until an export repeats them."""
         report = await read_body(request, ExportReport)
         with self._as_problems():
             await self._source.exports.inventories.report(report)
@@ -165,11 +165,11 @@ class SourceRoutes:
         system = self._source.system
         number = f"|{typed_text}" if NAME.fullmatch(typed_text) else f"{system}|{typed_text.removeprefix(f'{system}|')}"
         if await self._source.pulls.numbers_of(patient) == (number,):
-            detail, hint = f"{typed_text} is the file's only number", "use: caretrace patient move-number"
+            detail, hint = f"{typed_text} is the chart's only MRN", "use: caretrace patient move-number"
             raise ProblemError(400, "request.invalid", detail, field="other_person", hint=hint)
         with self._as_problems():
             if not await self._source.merges.separate(patient, [number], is_checked=True):
-                detail = f"the file has nothing of a patient {typed_text}"
+                detail = f"the chart has no data from the EHR patient {typed_text}"
                 raise ProblemError(400, "request.invalid", detail, field="other_person")
 
     @contextmanager
@@ -195,8 +195,8 @@ class SourceRoutes:
             number = f"{system}|{typed_text.removeprefix(f'{system}|')}"
             patient = await in_thread(owner_of, self._services.patient_numbers, [number])
         if patient is None or not await self._source.pulls.numbers_of(patient):
-            detail = f"no patient here is {typed_text} and has a number of the system {system}"
-            hint = "link the number to the patient: caretrace patient name NUMBER --patient PATIENT"
+            detail = f"{typed_text} matches no patient here with an MRN of the system {system}"
+            hint = "link the MRN to the patient: caretrace patient name NUMBER --patient PATIENT"
             raise ProblemError(404, "patient.unknown", detail, field="patient", hint=hint)
         return patient
 

@@ -1,4 +1,4 @@
-"""The routes about emergencies: who opened them, their reason in words, and pending reviews."""
+"""The routes about emergencies (break-glass access): who opened them, their justification, and pending reviews."""
 
 import re
 from functools import partial
@@ -53,7 +53,7 @@ class Emergencies:
     """The routes about emergencies. They only read."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._custodian = services.custodian
@@ -97,7 +97,7 @@ class Emergencies:
 
     @route(operations.EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.parties_of_case, offices=[OFFICER])
     async def case(self, case: TypedId) -> Emergency:
-        """One emergency, and its words if they were sealed to this node's member."""
+        """One emergency, and its justification (``words``) if that was encrypted for this node's member."""
         raw, entry = self._found(case)
         shown = show_case(self._ledger.state, raw, self._ledger.head.header.time_ms)
         assert shown is not None, "it was found a moment ago"
@@ -112,7 +112,7 @@ class Emergencies:
 
     @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=authorization.physicians_of_case)
     async def linked(self, case: TypedId) -> LinkedFiles:
-        """Other files of the patient in an open emergency, as far as this member or the patient's hospital knows them.
+        """Other charts of the patient in an open emergency that this member or the patient's hospital knows.
 
         ``unanswered`` names the patient's hospital if it did not answer.
         """
@@ -128,7 +128,7 @@ class Emergencies:
 
     @route(operations.REFUSED_EMERGENCY.name, reveals=Reveals.TRAIL, people=authorization.practitioners)
     async def refused(self, number: Number) -> RefusedEmergency:
-        """An emergency of the last hour that was refused for want of a second hospital: who asks about whom, and why.
+        """An emergency of the last hour that was refused without a second hospital: physician, patient and reason.
 
         The physician reads its number to a clinician elsewhere, who may then agree.
         The number is the first 12 characters of the refused transaction.
@@ -150,14 +150,14 @@ class Emergencies:
         outcome, time_ms = self._ledger.outcome(*place), self._ledger.header(place[0]).time_ms
         if outcome.code != "emergency.second_needed" or time_ms + NUMBER_MS < self._wall_ms():
             return None
-        # Read the call itself: after many refusals, the outcome no longer names the patient.
+        # Read the transaction itself: after many refusals, the outcome no longer names the patient.
         call = decode_transaction(self._ledger.block(place[0]).envelopes[place[1]])
         arguments: OpenEmergency = call.arguments
         speaker = load_speaker(self._ledger.state, call.body.signers[0])
         assert speaker is not None, "only a known person is asked for a second hospital"
         # A repeated agreement would be left over, and could reopen the emergency after its verdict.
         if self._has_opened(speaker[0], arguments.patient, place[0]):
-            detail = "this number is used up: your colleague has opened the emergency"
+            detail = "this number was already used: your colleague has opened the emergency"
             hint = "for another emergency, they get a new number"
             raise ProblemError(404, "emergency.number_unknown", detail, hint=hint)
         return RefusedEmergency(

@@ -61,7 +61,7 @@ class Epcis:
         default = "proceed" if request.headers.get("content-type") == OCTETS else "rollback"
         behaviour = request.headers.get(BEHAVIOUR, default).lower()
         if behaviour not in ("rollback", "proceed"):
-            detail = f"{BEHAVIOUR}: takes rollback or proceed"
+            detail = f"{BEHAVIOUR} must be rollback or proceed"
             return _refusal(501, "ImplementationException", "epcis.invalid", detail)
         data = await request.body()
         try:
@@ -100,7 +100,7 @@ class Epcis:
 
     @route("POST /epcis/events", reveals=Reveals.GOODS, body=_DOCUMENT.of(_EVENT), status=201)
     async def capture_event(self, request: Request) -> Reply[CaptureResult] | Refusal:
-        """Capture one event, and answer when this is done."""
+        """Capture one event, and respond when this is done."""
         try:
             document = read_single_event(await request.body())
         except EpcisError as error:

@@ -84,7 +84,7 @@ class Fhir:
     """The routes of the FHIR server."""
 
     def __init__(self, services: Services, people_url: str = "") -> None:
-        """Use a node's parts; links to the next page begin with ``people_url``, if it is given."""
+        """Use a node's components; links to the next page begin with ``people_url``, if it is given."""
         self._services = services
         self._ledger = services.ledger
         self._genesis = services.genesis
@@ -174,10 +174,10 @@ class Fhir:
     async def _one(
         self, viewer: Viewer | None, event: str, subject: bytes | None, recorded: "_Recorded"
     ) -> list[TrailLine]:
-        """Return the line of one event if it matches the search; otherwise nothing."""
+        """Return the trail entry of one event if it matches the search; otherwise nothing."""
         if not _EVENT.fullmatch(event):
             return []
-        # Usually the id is that of the transaction. If the transaction is about several records, search all lines.
+        # Usually the id is that of the transaction. If the transaction is about several records, search all entries.
         place = self._ledger.locate(bytes.fromhex(event))
         for number, (at, line) in enumerate(self._lines(viewer, subject, after=place[0] - 1 if place else 0)):
             await take_turns(number)
@@ -266,9 +266,9 @@ class Fhir:
         return _reply(show_as_fhir(state, raw, await self._names(entry.patient), self._time_s, viewer))
 
     async def _posted(self, request: Request) -> "_Search":
-        """Read the parameters of a search from the body, the address, or both."""
+        """Read the parameters of a search from the body, the URL, or both."""
         if request.headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM:
-            raise ProblemError(415, "http.media_type", f"a search by POST is {_FORM}")
+            raise ProblemError(415, "http.media_type", f"a search by POST requires the content type {_FORM}")
         asked = searched(request.query_params, await request.body())
         count = asked.get("_count", "100")
         if not _COUNT.fullmatch(count):
@@ -345,7 +345,7 @@ class _Search(NamedTuple):
 
 
 def _recorded(line: TrailLine, *, actor: str | None, begin: str, end: str) -> TrailLine | None:
-    """Return a line with its recorded time, or None if the search does not include it."""
+    """Return a trail entry with its recorded time, or None if the search does not include it."""
     if actor not in (None, line.actor):
         return None
     time = line.served_time or (line.until if line.until and line.served is False else line.time)
@@ -390,7 +390,7 @@ async def _page_by_block(
 
 
 def _read_place(page: str) -> tuple[int, int]:
-    """Read the start of a page in a trail: a height, and the number of its lines that were already sent."""
+    """Read the start of a page in a trail: a height, and the number of its entries that were already sent."""
     if not page:
         return 1, 0
     found = _PLACE.fullmatch(page)
@@ -404,21 +404,21 @@ def _reply(resource: Any) -> Response:
 
 
 # --- Pages in the order of recorded times -----------------------------------------------------------------------------
-# A reading is in the block of its permit, but counts as recorded when it was served, or when its permit has expired. So
-# a line may be up to ``permit_s`` later than its block, and is kept until no earlier line can follow.
+# A read is in the block of its permit, but counts as recorded when it was served, or when its permit has expired. So an
+# entry may be up to ``permit_s`` later than its block, and is buffered until no earlier entry can follow.
 
 _MARK = re.compile(r"([0-9]{1,15})\.([0-9a-f]{64})", re.ASCII)
 
 
 class _Mark(NamedTuple):
-    """The last line of a page: its recorded time in milliseconds, and the id of its event."""
+    """A page cursor: the recorded time in milliseconds and the event id of the page's last entry."""
 
     recorded_ms: int
     event: str
 
     @override
     def __str__(self) -> str:
-        """Return what names the next page."""
+        """Return the token of the next page."""
         return f"{self.recorded_ms}.{self.event}"
 
 
@@ -445,10 +445,10 @@ async def _page_by_time(
     *,
     is_newest_first: bool,
 ) -> tuple[list[TrailLine], str]:
-    """Return up to ``count`` lines after a mark, and the mark of the next page; empty after the last line.
+    """Return up to ``count`` entries after a cursor, and the next page's cursor, which is empty at the end.
 
-    ``lines`` are in the order of their blocks, or reversed. ``recorded`` returns a line with its recorded time, or None
-    if the search does not include it.
+    ``lines`` are in block order, or reversed. ``recorded`` returns an entry with its recorded time, or None if the
+    search does not include it.
     """
     sign = -1 if is_newest_first else 1
 
@@ -462,7 +462,7 @@ async def _page_by_time(
         await take_turns(number)
         if line is None:
             continue
-        # All following lines are recorded at this time or beyond it.
+        # All following entries are recorded at this time or beyond it.
         settled = sign * (_ms(line.time) + (permit_ms if is_newest_first else 0))
         while waiting and waiting[0][0][0] < settled and len(found) <= count:
             found.append(heappop(waiting)[1])

@@ -89,7 +89,7 @@ R = TypeVar("R")
 # --- Transactions -----------------------------------------------------------------------------------------------------
 
 ENVELOPES_MAX = 500
-# A request with this many calls or records is bulk work. Fewer come from a person, who must not wait for it.
+# A request with this many transactions or records is bulk work. Smaller ones come from a person, who must not wait.
 BULK_MIN = 20
 BATCH_BYTES_MAX = 4 << 20
 WAIT_S_MAX = 60
@@ -110,7 +110,7 @@ class Transactions:
     """The routes that submit and sponsor transactions, wait for their commit, and return their receipts."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._commits = services.commits
@@ -124,7 +124,7 @@ class Transactions:
         status=202,
     )
     async def post(self, request: Request) -> answers.Submission:
-        """Submit up to 500 signed envelopes, as a MessagePack array; answers with their ids and the refused ones."""
+        """Submit up to 500 signed envelopes, as a MessagePack array; returns their ids and the refused ones."""
         envelopes = await _decoded(request, _decode_batch)
         record_client_version(self._services.older_programs, request, self._services.wall_ms())
         if len(envelopes) >= BULK_MIN and (busy := self._services.refusal_of_bulk(envelopes)):
@@ -140,9 +140,9 @@ class Transactions:
         return answers.Submission(transactions=taken, refused=[_show_refusal(*each) for each in refused.items()])
 
     async def _refuse_closed_erasure(self, envelope: bytes) -> None:
-        """Refuse an erasure of what the ledger cannot know to be closed.
+        """Refuse to erase a record that is on hold or hidden from a guardian, which the ledger cannot know.
 
-        Attack: a parent has the note about an abuse erased, or an impostor the records of a frozen file.
+        Attack: a parent erases a note about abuse, or an impostor erases the records of a frozen chart.
         """
         try:
             call = decode_transaction(envelope)
@@ -153,7 +153,7 @@ class Transactions:
         if record is None:
             return
         if await in_thread(self._services.clearance.is_frozen, said.record, record, reads_only=True):
-            raise ProblemError(403, FROZEN, "nothing is erased while the file is frozen", hint=hint_of(FROZEN))
+            raise ProblemError(403, FROZEN, "records cannot be erased while the chart is frozen", hint=hint_of(FROZEN))
         if signer := load_speaker(state, call.body.signers[0]):
             closed, code = await self._services.guardian_limits.closed_to(signer[0], record.patient), "tx.closed_record"
             if said.record in closed.records:
@@ -171,7 +171,7 @@ class Transactions:
         raw = hex_id(tx_id, "tx_id")
         await self.placed(request, raw, wait)
         shown, place = show_transaction(self._ledger, raw), self._ledger.locate(raw)
-        assert shown is not None, "it is placed"
+        assert shown is not None, "the transaction is committed"
         if place and asker(request):
             outcome = self._ledger.outcome(*place)
             seen = await seen_parts_of(request, self._services, outcome)
@@ -192,7 +192,7 @@ class Transactions:
         if receipt is None:
             await self.placed(request, raw, wait)
             receipt = self._ledger.receipt(raw)
-        assert receipt is not None, "what stands in a block has a receipt"
+        assert receipt is not None, "a committed transaction has a receipt"
         if asker(request):
             # A receipt cannot be filtered. The delegate needs it to verify the records that they may read.
             await seen_parts_of(request, self._services, RECEIPT.decode(receipt).outcome)
@@ -226,20 +226,20 @@ class Transactions:
             raise ProblemError(409, code, detail, hint=hint_of(code), transaction=tx_id.hex())
 
     async def _wait(self, tx_id: bytes, wait_s: float) -> None:
-        # Look again, and then wait without an await in between, or we could miss the commit.
+        # Check again, and then wait without an await in between, or we could miss the commit.
         if not self._ledger.contains(tx_id) and not self._commits.why_dropped(tx_id):
             await self._commits.wait_for(tx_id, wait_s)
 
     @route(operations.SPONSOR.name, reveals=Reveals.NOTHING, offices=[DESK, OFFICER], body=PACKED)
     async def sponsor(self, request: Request) -> answers.MemberSignature:
-        """Add this member's signature, as the last one, to a call for which its operator decides.
+        """Add this member's signature, as the last one, to a transaction that its operator approves.
 
-        The body is a MessagePack array: the call's body, and the signatures of the signers before the member.
+        The body is a MessagePack array: the transaction body, and the signatures of the earlier signers.
         The member signs registrations, enrolments, their revocation, recovered keys, and reviews of emergencies.
         """
         body, signatures = await _decoded(request, _decode_sponsored)
         if len(body) > BODY_BYTES_MAX:
-            raise ProblemError(413, "bytes.too_large", f"a call has at most {BODY_BYTES_MAX} bytes")
+            raise ProblemError(413, "bytes.too_large", f"a transaction may have at most {BODY_BYTES_MAX} bytes")
         # Check it as the complete transaction, and return the signature only if it keeps every rule.
         signature = sign_body(body, self._services.custodian.service_seed)
         try:
@@ -258,29 +258,34 @@ class Transactions:
         now_s = self._services.wall_ms() // 1000
         ends_guardians_rule = isinstance(transaction.arguments, Revoke | EndExclusion) and len(body.signers) == 1
         for is_wrong, code, field, detail in (
-            (body.chain_id != custodian.chain_id, "tx.other_network", "chain_id", "it is for another network"),
+            (body.chain_id != custodian.chain_id, "tx.other_network", "chain_id", "signed for another network"),
             (
                 not (transaction.method.sponsored or ends_guardians_rule),
                 "sponsor.method",
                 "method",
-                "a member only signs for people, reviews, copies and retention",
+                "a member only sponsors transactions about people, reviews, copies and retention",
             ),
             (body.payer != custodian.member, "sponsor.other_member", "payer", f"this node is {custodian.member}"),
-            (body.signers[-1] != custodian.service_key, "sponsor.not_last", "signers", "the member signs last"),
-            (body.not_after_s < now_s, "tx.expired", "not_after_s", "it has expired"),
-            (body.not_after_s > now_s + LIFETIME_S_MAX, "tx.too_far_future", "not_after_s", "at most 24 hours ahead"),
+            (body.signers[-1] != custodian.service_key, "sponsor.not_last", "signers", "the member must sign last"),
+            (body.not_after_s < now_s, "tx.expired", "not_after_s", "the transaction has expired"),
+            (
+                body.not_after_s > now_s + LIFETIME_S_MAX,
+                "tx.too_far_future",
+                "not_after_s",
+                "it must expire within 24 hours",
+            ),
         ):
             if is_wrong:
                 raise ProblemError(400, code, detail, field=field, hint=hint_of(code))
 
 
 def _explain_to_old_program(request: Request, data: bytes) -> None:
-    """Tell a ``caretrace`` before 0.5.0 what came of its call, because it would only say that the receipt is invalid.
+    """Tell a client older than 0.5.0 its transaction's outcome, because it would only report an invalid receipt.
 
-    It names neither itself nor a version, and waits for a time with three decimals. The exit code stays the same.
+    Such a client sends no user agent or version, and its ``wait`` has three decimals. The exit code stays the same.
 
     Raises:
-        ProblemError: such a program asks for a receipt that it cannot verify.
+        ProblemError: such a client requests a receipt that it cannot verify.
     """
     is_named = PROTOCOL_HEADER in request.headers or "user-agent" in request.headers
     if is_named or not re.fullmatch(r"\d+\.\d{3}", request.query_params.get("wait", "")):
@@ -289,7 +294,7 @@ def _explain_to_old_program(request: Request, data: bytes) -> None:
     if receipt.header.version >= FORM:
         outcome = receipt.outcome
         said = "IS IN FORCE, do not repeat it" if outcome.code == "ok" else f"was refused: {explain(outcome)[1]}"
-        detail = f"the call {said}. This program is too old to verify that, and to open records"
+        detail = f"the transaction {said}. This program is too old to verify that, and to decrypt records"
         hint = f"sign in on the hospital's web pages with your key file, or install CareTrace {FIRST_PROGRAMS[FORM]}"
         raise ProblemError(400, "receipt.invalid", detail, hint=hint)
 
@@ -297,7 +302,7 @@ def _explain_to_old_program(request: Request, data: bytes) -> None:
 async def _decoded(request: Request, decode: Any) -> Any:
     content_type = request.headers.get("content-type", "").partition(";")[0].strip()
     if content_type != MSGPACK:
-        raise ProblemError(415, "http.media_type", f"this takes {MSGPACK}")
+        raise ProblemError(415, "http.media_type", f"this route requires the content type {MSGPACK}")
     body = await request.body()
     try:
         return decode(body)
@@ -339,7 +344,7 @@ class Lookups:
     """The routes that look up ids, blocks and values of the state."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -442,7 +447,7 @@ class Events:
     """Server-sent events: one message for each block. Clients can resume after the last height that they saw."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._ledger = services.ledger
         self._commits = services.commits
         self._followers = 0
@@ -527,11 +532,11 @@ PruningLines = Annotated[Response, _lines_until(answers.PruningReport)]
 class Verification:
     """The routes that verify the ledger, all records or the access log while the node runs, and that prune the ledger.
 
-    Each runs in a thread, one at a time. The answer has its progress as JSON lines, then the report.
+    Each runs in a thread, one at a time. The response has its progress as JSON lines, then the report.
     """
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._busy = {name: trio.CapacityLimiter(1) for name in ("ledger", "vault", "log")}
 
@@ -542,7 +547,7 @@ class Verification:
 
     @route(VERIFY_VAULT.name, reveals=Reveals.RECORDS)
     async def verify_vault(self, backup: Backup = None, discard: bool = False) -> VaultLines:
-        """Open every record of this member, compare it with the ledger, and restore it from a backup; with progress.
+        """Decrypt this member's records, compare them with the ledger, and restore them from a backup; with progress.
 
         With `discard`, destroy the remains of damaged records that were sent again, or are in `lost-records.txt`.
         """
@@ -552,7 +557,7 @@ class Verification:
 
     @route(VERIFY_LOG.name, reveals=Reveals.NETWORK)
     async def verify_log(self) -> AccessLogLines:
-        """Compare this member's whole access log with its seals on the ledger; with progress."""
+        """Compare this member's whole access log with its checkpoints on the ledger; with progress."""
         return self._answer("log", self._tell_log)
 
     async def _tell_log(self, write: Write) -> None:
@@ -576,8 +581,8 @@ class Verification:
         """Remove blocks that are older than the setting, if enough other members have them; with progress."""
         pruning = self._services.pruning
         if not pruning.history_days:
-            detail = "the settings of this node keep all of its history: history_days is 0"
-            hint = "history_days = 2192 in config.toml keeps six years of it; restart the node, then prune"
+            detail = "pruning is disabled on this node: history_days is 0"
+            hint = "history_days = 2192 in config.toml keeps six years; restart the node, then prune"
             raise ProblemError(409, "history.kept", detail, field="history_days", hint=hint)
         copies = await pruning.find_copies()
         if len(copies) < pruning.copies_needed:

@@ -1,4 +1,4 @@
-"""The route by which the operator opens the proof of a login."""
+"""The route by which the operator retrieves the proof of a login."""
 
 from typing import Annotated
 
@@ -15,17 +15,17 @@ LoginDigest = Annotated[str, Path(pattern="^[0-9a-f]{64}$", description="the dig
 
 
 class LoginProofs:
-    """Opens the journal of logins, which is sealed to the member's key."""
+    """The route that reads the login journal, which is encrypted for the member's key."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
 
     @route(LOGIN_PROOF.name, reveals=Reveals.NOTHING)
     async def proof(self, login: LoginDigest) -> Proof:
-        """Who was logged in for a call: SHA-256 of ``key`` and ``said`` is the ``login`` on the ledger."""
+        """Who was logged in for a transaction: SHA-256 of ``key`` and ``said`` is the ``login`` on the ledger."""
         folder, secrets = self._services.logins_folder, self._services.custodian.encryption_secrets
         proof = await in_thread(lambda: find_proof(folder, bytes.fromhex(login), secrets), reads_only=True)
         if proof is None:
-            raise ProblemError(404, "login.not_found", "the journal of this node does not say who this was")
+            raise ProblemError(404, "login.not_found", "this node's login journal has no entry with this digest")
         return proof

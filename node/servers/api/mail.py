@@ -59,13 +59,13 @@ class MailRoutes:
         body=JSON.of(MailCode),
     )
     async def confirm_mail(self, did: Addressee, request: Request) -> MailAddresses:
-        """Confirm the pending address with its ``code``. The previous address is told."""
+        """Confirm the pending address with its ``code``. The previous address is notified."""
         who, typed = person(did, "did"), await read_body(request, MailCode)
         return await self._answer(who, self._mail.confirm(who, typed.code))
 
     @route(operations.END_MAIL.name, reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
     async def end_mail(self, did: Addressee) -> MailAddresses:
-        """Remove the addresses. The confirmed one is told."""
+        """Remove the addresses. The confirmed one is notified."""
         who = person(did, "did")
         return await self._answer(who, self._mail.turn_off(who))
 

@@ -42,7 +42,7 @@ class Members:
     """The routes about members, proposals and evidence. They only read."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._ledger = services.ledger
         self._moved_to = services.moved_to
 
@@ -53,7 +53,7 @@ class Members:
     @route(operations.MEMBERS.name, reveals=Reveals.NETWORK, people=authorization.anyone, offices=[DESK, OFFICER])
     async def members(
         self,
-        after: Annotated[str, Query(max_length=32, description="a name; those behind it follow")] = "",
+        after: Annotated[str, Query(max_length=32, description="list the members after this name")] = "",
         limit: ShortLimit = PAGE_LENGTH_MAX,
     ) -> MemberPage:
         """The current members by name, a page at a time."""
@@ -78,7 +78,7 @@ class Members:
     @route(operations.PROPOSALS.name, reveals=Reveals.NETWORK)
     async def proposals(
         self,
-        before: Annotated[str, Query(max_length=64, description="a proposal; those made before it follow")] = "",
+        before: Annotated[str, Query(max_length=64, description="list the proposals older than this one")] = "",
         limit: ShortLimit = PAGE_LENGTH_MAX,
     ) -> ProposalPage:
         """Proposals with their votes, the newest first, a page at a time."""

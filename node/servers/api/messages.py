@@ -94,13 +94,13 @@ class PatientMessageRoutes:
     """The routes of patients, and of those who read for them."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._messages = services.messages
 
     @route("POST /v1/messages", reveals=Reveals.NOTHING, people=authorization.signer_of_body, body=JSON.of(NewRequest))
     async def send(self, request: Request) -> SentRequest:
-        """Give a request to a hospital, or withdraw one and erase its words. It may be sent twice."""
+        """Send a request to a hospital, or withdraw one and erase its text. Sending it again is safe."""
         wish, author, ledger = await read_body(request, NewRequest), _caller(request), self._services.ledger
         member = acting_name(wish.hospital, ledger.state) if wish.hospital in MEMBER_NAMES.get(ledger.state) else None
         if member is None:
@@ -213,7 +213,7 @@ class NewAnswer(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NewNotice(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Tells a patient that the look at ``look_time`` was not justified."""
+    """Tells a patient that the access at ``look_time`` was not justified."""
 
     patient: ShortText
     look_time: ShortText
@@ -228,7 +228,7 @@ async def count_open_requests(services: Services, request: Request) -> int:
 
 
 async def _add_ledgers_corrections(services: Services, request: Request) -> None:
-    """Give each open correction on the ledger a request, unless it has one. The command sends only the call."""
+    """Create a request for each open correction that has none, because the command sends only the transaction."""
     store, state, before = services.messages.store, services.ledger.state, None
     while MEMBERS.get(state, services.custodian.member):
         page = await Corrections(services).corrections(request, is_open=True, before=before)
@@ -251,10 +251,10 @@ async def _add_ledgers_corrections(services: Services, request: Request) -> None
 
 
 class OfficerMessageRoutes:
-    """The routes with which a privacy officer answers requests, and tells patients of looks."""
+    """The routes with which a privacy officer answers requests, and notifies patients of accesses."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._store, log = services.messages.store, services.own_log
         names, zone = services.patient_search.names, zone_of(zone_name(services.log_sources))
@@ -322,7 +322,7 @@ class OfficerMessageRoutes:
         wish = await read_body(request, NewAnswer)
         officer, patient, words = officer_of(request, wish.by), person(wish.patient, "patient"), wish.words.strip()
         if not words:
-            raise ProblemError(400, "request.invalid", "write the answer", field="words")
+            raise ProblemError(400, "request.invalid", "the answer is empty", field="words")
 
         def answered(old: Message) -> Message:
             if old.id.hex() != wish.id or (old.outcome, old.details.answer) == (wish.outcome, words):
@@ -343,7 +343,10 @@ class OfficerMessageRoutes:
         return await in_thread(self._shown, patient, new, reads_only=True)
 
     async def _refuse_on_ledger(self, patient: bytes, answered: Message) -> None:
-        """Words on the ledger cannot be erased. So it gets the reason only if the request's words are there too."""
+        """Refuse a correction on the ledger.
+
+        Text on the ledger cannot be erased, so the reason goes there only if the request's text is there too.
+        """
         context, record = self._services.context, answered.record
         state, custodian = context.state, context.custodian
         entry, about = CORRECTIONS.get(state, record), RECORDS.get(state, record)
@@ -360,13 +363,15 @@ class OfficerMessageRoutes:
         cut = text.encode()[:WORDS_BYTES_MAX].decode(errors="ignore")
         call = RefuseCorrection(record, tuple(SealedWords(key, seal_words(key, cut, subject)) for key in readers))
         if not isinstance(result := await context.send(call, context.now_s() + _REFUSAL_LIFETIME_S), bytes):
-            raise ProblemError(503, result.code, f"the ledger did not take the refusal: {result.detail}")
+            raise ProblemError(
+                503, result.code, f"the transaction that declines the correction was rejected: {result.detail}"
+            )
 
     @route(
         "POST /v1/officer/notice", reveals=Reveals.NOTHING, offices=[OFFICER], view=OWN_FILES, body=JSON.of(NewNotice)
     )
     async def tell(self, request: Request) -> SentNotice:
-        """Tell a patient that a look was not justified. The same notice is stored once."""
+        """Tell a patient that an access was not justified. The same notice is stored once."""
         wish, state = await read_body(request, NewNotice), self._services.ledger.state
         officer, patient = officer_of(request, wish.by), person(wish.patient, "patient")
         if PEOPLE.get(state, patient) is None:

@@ -1,10 +1,10 @@
-"""The gate that every request to node, token socket and gateway passes. It enforces what ``routes`` declares.
+"""Access control for every request to node, token socket and gateway. It enforces what ``routes`` declares.
 
 1. It finds the request's declaration. A request without one reaches no route.
 2. It refuses a body above the route's limit: before reading it, or at the limit if it comes in chunks.
-3. The ``Entrance`` identifies the caller, and checks that the declaration admits them.
-4. If an office has looked at patients, the gate holds the answer until the note is on the disk.
-5. It writes refusals and the acts of offices to the security log.
+3. The ``Authenticator`` identifies the caller, and checks that the declaration admits them.
+4. If a user with a staff role views patients, it holds the response until the access event is on disk.
+5. It writes refusals and staff actions to the security log.
 """
 
 from abc import ABC, abstractmethod
@@ -24,17 +24,17 @@ from node.servers.api.routes import ONE_RECORD, OPTIONAL, Route, RouteTable
 from node.servers.api.security_log import CHANGING_ROUTES, SecurityLog
 
 ONLY_FOR_HEADER = "caretrace-only-for"
-"""Names the member for which a route has filtered its answer, whatever it left out."""
+"""Names the member for which a route has filtered its response, even if nothing was left out."""
 _REFUSED = (401, 403, 413, 429)
 
 ErrorHandlers = Mapping[Any, Callable[[Request, Exception], Coroutine[Any, Any, Response]]]
 
 
 class Entrance(ABC):
-    """One way into a program, with its own kind of login."""
+    """Authenticates and authorizes the callers of one listener, with that listener's kind of login."""
 
     def __init__(self, table: RouteTable, events: SecurityLog, record_bytes_max: int = 0) -> None:
-        """Lead to the routes of ``table``."""
+        """Guard the routes in ``table``."""
         self.table = table
         self.events = events
         self.record_bytes_max = record_bytes_max
@@ -46,14 +46,14 @@ class Entrance(ABC):
 
     @abstractmethod
     def admit(self, route: Route | None, request: Request) -> AbstractAsyncContextManager[None]:
-        """Raise an error unless the caller may use the route. The context lasts until the request is answered.
+        """Raise an error unless the caller may use the route. The context lasts until the response is sent.
 
-        It names the caller in ``scope["who"]``, and an office's holder in ``scope["office"]``. If it reads the body, it
+        It names the caller in ``scope["who"]``, and their staff role in ``scope["office"]``. If it reads the body, it
         leaves that in ``scope["body"]``.
         """
 
     async def note(self, route: Route, request: Request, answer: bytes) -> None:
-        """Store which patients an office's holder is about to see. Only a node can."""
+        """Log which patients a user with a staff role is about to see. Only a node implements this."""
         raise NotImplementedError
 
 
@@ -61,15 +61,15 @@ class Gate:
     """ASGI middleware that lets a request through only as its route declares."""
 
     def __init__(self, app: ASGIApp, entrance: Entrance, errors: ErrorHandlers | None = None) -> None:
-        """Guard ``app``. ``errors`` answer what the entrance raises, beside ``ProblemError``."""
+        """Guard ``app``. ``errors`` handle what the authenticator raises, besides ``ProblemError``."""
         self._app = app
         self._entrance = entrance
         handlers = {ProblemError: answer_problem, HTTPException: answer_http_error, **(errors or {})}
         self._guarded = ExceptionMiddleware(self._pass, handlers)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request, and log it if it is a security event."""
-        # The token socket hands the requests that have passed its gate to the operator's app.
+        """Handle one request, and log it if it is a security event."""
+        # The token socket hands the requests that it has authorized to the operator's app.
         if scope["type"] != "http" or "declared" in scope:
             await self._app(scope, receive, send)
             return
@@ -131,7 +131,7 @@ class Gate:
         facts = {"route": route.name if route else "", "status": status, "code": code}
         if route and status < 300 and (change := scope.get("change") or CHANGING_ROUTES.get(route.name)):
             events.write("file.change", scope, change=change, **facts)
-        # An entrance answers 404 for what does not concern the caller.
+        # An authenticator returns 404 for what does not concern the caller.
         if code and (status in _REFUSED or (status == 404 and scope.get("at_entrance"))):
             is_token = status == 401 and code.startswith(("token.", "signature."))
             events.write("token.refused" if is_token else "request.refused", scope, **facts)
@@ -149,7 +149,7 @@ class NoBodies:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
+        """Handle one request."""
         try:
             receive = _limited(scope, receive, 0) if scope["type"] == "http" else receive
         except ProblemError as problem:
@@ -199,7 +199,7 @@ class BodyReplay:
 
 
 async def whole(receive: Receive) -> bytes:
-    """Read a request's whole body. The gate has limited its size."""
+    """Read a request's whole body. The middleware has limited its size."""
     pieces, has_more = [], True
     while has_more:
         message = await receive()

@@ -20,18 +20,18 @@ class NetworkWatch:
     """The routes behind the operator's page of the network. They only read."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
 
     @route(operations.BLOCKS.name, reveals=Reveals.TRANSACTIONS, view=filtered())
     async def blocks(
         self,
         request: Request,
-        before: Annotated[int | None, Query(ge=1, description="a height; the blocks below it follow")] = None,
+        before: Annotated[int | None, Query(ge=1, description="list the blocks below this height")] = None,
         limit: Annotated[int, Query(ge=1, le=BLOCKS_MAX)] = 5,
-        calls: Annotated[int, Query(ge=0, le=CALLS_MAX, description="how many calls of each block to examine")] = 20,
+        calls: Annotated[int, Query(ge=0, le=CALLS_MAX, description="transactions to examine per block")] = 20,
     ) -> BlockList:
-        """The newest stored blocks, each with its signatures and the kinds of its first calls."""
+        """The newest stored blocks, each with its signatures and the kinds of its first transactions."""
         ledger, blocks = self._services.ledger, []
         top = ledger.head.header.height
         if before is not None:
@@ -44,7 +44,7 @@ class NetworkWatch:
 
     @route("GET /v1/last-hour", reveals=Reveals.NETWORK)
     async def last_hour(self) -> LastHour:
-        """Calls, times to commit, lag, failures, changes of leader and votes, as this node has seen them.
+        """Transactions, commit latency, lag, failures, leader changes and votes, as this node has seen them.
 
         It has a sample of each 10 s, and the newest 100 events.
         """

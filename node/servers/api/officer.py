@@ -1,6 +1,6 @@
-"""The privacy officer's routes. Each look is noted in the hospital's own log before it is answered.
+"""The privacy officer's routes. Each lookup is written to the hospital's access log before the response is sent.
 
-Names travel in bodies, because addresses may be logged.
+Names travel in request bodies, because URLs may be logged.
 """
 
 import copy
@@ -126,10 +126,10 @@ from node.servers.api.trail import AskedPeriod
 AFFECTED_MAX = 100_000
 FIRST_REVIEW_MS = 7 * DAY_MS
 LATE_MS = 2 * DAY_MS
-"""Without seals, a list begins this long before the end of the last review, because extracts arrive late."""
+"""Without checkpoints, a list begins this long before the end of the last review, because extracts arrive late."""
 _PERIOD_MS = 30 * DAY_MS
 CASE_DUE_MS = 7 * DAY_MS
-"""A case is due this long after its first open look. No law sets this time."""
+"""A privacy case is due this long after its first unreviewed access. No law sets this time."""
 COMPLAINT_DUE_MS = 28 * DAY_MS
 """GDPR Article 12(3) gives a month for the answer to a request. This is the shortest month."""
 _STAYS_SHOWN = 20
@@ -146,9 +146,9 @@ _Work = Callable[["OfficerRoutes", A, Officer], R]
 
 
 def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "") -> Callable[[_Work[A, R]], object]:
-    """Declare the route of an operation. Its method runs in a thread, and gets the question and the officer."""
+    """Declare the route of an operation. Its method runs in a thread, and gets the request and the officer."""
     body = JSON.of(operation.question)
-    # A node that stops does not wait for a long list. Its note is stored whole or not at all.
+    # A node that stops does not wait for a long list. Its log entry is stored whole or not at all.
     is_list = issubclass(operation.question, PeriodQuestion)
 
     def declare(work: _Work[A, R]) -> object:
@@ -164,10 +164,10 @@ def _for_officers(operation: Operation[A, R], reveals: Reveals, fresh: str = "")
 
 
 class OfficerRoutes:
-    """The routes with which a privacy officer looks into this hospital's accesses."""
+    """The routes with which a privacy officer investigates this hospital's accesses."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._log, self._names = services.own_log, services.patient_search.names
         self._zone_name = zone_name(services.log_sources)
@@ -178,7 +178,7 @@ class OfficerRoutes:
 
     @cached_property
     def _looks(self) -> dict[bool, AccessHistoryRoutes]:
-        """The one list as patients see it (true), and with the names of all staff."""
+        """The access history as patients see it (true), and with the names of all staff."""
         services, with_names = self._services, copy.copy(self._services.patient_logs)
         with_names.policy = NamePolicy()
         return {
@@ -191,7 +191,7 @@ class OfficerRoutes:
 
     @_for_officers(operations.PATIENTS, Reveals.IDENTITY)
     def patients(self, search: OfficerSearch, officer: Officer) -> FoundPatients:
-        """Find patients by a ``text``: a hospital number, a complaint's number, a DID, a transaction, or a name."""
+        """Find patients by a ``text``: an MRN, a complaint's number, a DID, a transaction, or a name."""
         days = birth_dates(search.birth_date, self._services.patient_search.today)
         if search.birth_date.strip() and not days:
             raise ProblemError(400, "search.birth_date", "this is not a possible birth date", field="birth_date")
@@ -217,7 +217,7 @@ class OfficerRoutes:
         for_patient: ForPatient = False,
         by: By = "",
     ) -> LookPage:
-        """A patient's one list, like ``/v1/looks``, with the names of this hospital's staff."""
+        """A patient's access history, like ``/v1/looks``, with the names of this hospital's staff."""
         answer = await self._looks[for_patient].looks(request, whose, period, before, limit)
         await in_thread(self._note_patients, "patient", officer_of(request, by), [whose.patient or whose.number])
         return answer
@@ -226,14 +226,14 @@ class OfficerRoutes:
     async def seals(
         self, request: Request, whose: Whose, member: Member, log: Short, seal: Start = None, by: By = ""
     ) -> LogPage:
-        """The proofs for one log of a patient's list, like ``/v1/looks/seals``. The node notes this look too."""
+        """The proofs for one log of a patient's access history, like ``/v1/looks/seals``. This lookup is logged too."""
         answer = await self._looks[False].seals(request, whose, member, log, seal)
         await in_thread(self._note_patients, "patient", officer_of(request, by), [whose.patient or whose.number])
         return answer
 
     @_for_officers(operations.COMPLAINT, Reveals.IDENTITY)
     def complaint(self, asked: NewComplaint, officer: Officer) -> KnownPatient:
-        """Note a complaint's ``number`` for a ``patient``. ``replace`` takes the number from another patient."""
+        """Store a complaint's ``number`` for a ``patient``. ``replace`` takes the number from another patient."""
         if not any(each.isalnum() for each in asked.number):
             raise ProblemError(400, "request.invalid", "give the complaint's number", field="number")
         found = self._inquiry.find_patients(asked.patient, ()) if _is_id(asked.patient) else []
@@ -268,7 +268,7 @@ class OfficerRoutes:
 
     @_for_officers(operations.ACCOUNTS, Reveals.STAFF)
     def accounts(self, search: OfficerSearch, _: Officer) -> FoundAccounts:
-        """Find the accounts of people and programs by a ``text``: an id in the log, a DID, or a name."""
+        """Find the accounts of people and service clients by a ``text``: an id in the log, a DID, or a name."""
         found = self._inquiry.find_accounts(_required(search.text, "text"))
         return FoundAccounts(accounts=[*map(_account, found[:FOUND_MAX])], more=len(found) > FOUND_MAX)
 
@@ -288,7 +288,7 @@ class OfficerRoutes:
 
     @_for_officers(operations.PERSON, Reveals.TRAIL)
     def person(self, asked: AccountsQuestion, officer: Officer) -> AccountActivity:
-        """What some ``accounts`` have looked at in a period, and whom they have searched for; newest first."""
+        """What some ``accounts`` have accessed in a period, and whom they have searched for; newest first."""
         accounts, scope, counts = self._chosen(asked), self._scope(asked), Counter[str]()
         self._reviews.note("person", Note(officer, accounts=tuple(each.key for each in accounts), scope=scope))
 
@@ -311,10 +311,10 @@ class OfficerRoutes:
         )
 
     def _searches(self, accounts: Sequence[Account], scope: Scope, limit: int) -> tuple[list[AccountSearch], int, int]:
-        """Return the newest searches of some accounts, the number of all, and that of damaged notes."""
+        """Return the newest searches of some accounts, their total count, and the count of damaged log entries."""
         ids, until_ms = {plain_id(each.id) for each in accounts}, scope.until_ms or self._services.wall_ms() + 1
         notes = list(self._services.patient_search.notes.read(_day(scope.from_ms), _day(until_ms)))
-        # The note of an office names its person as "SUBJECT at CLIENT".
+        # The entry of a staff role names its person as "SUBJECT at CLIENT".
         own = [
             n for n in notes if n and scope.from_ms <= n.time_ms < until_ms and plain_id(n.who.split(" at ")[0]) in ids
         ]
@@ -353,7 +353,7 @@ class OfficerRoutes:
 
     @route("GET /v1/officer/inbox", reveals=Reveals.NETWORK, offices=[OFFICER])
     async def inbox(self, request: Request) -> InboxCounts:
-        """How much waits for the officer. It names nobody, so a page can ask often, and the node notes no look."""
+        """Counts of the officer's pending work. They name nobody, so a page can poll them and no access is logged."""
         return await in_thread(self._counts, await count_open_requests(self._services, request), reads_only=True)
 
     def _counts(self, requests: int) -> InboxCounts:
@@ -371,7 +371,7 @@ class OfficerRoutes:
 
     @_for_officers(operations.CASES, Reveals.TRAIL)
     def cases(self, asked: CasesQuestion, officer: Officer) -> OfficerCases:
-        """The cases among the accesses of a period, or among those since the last review. Each says why it is one."""
+        """The privacy cases among the accesses of a period, or since the last review, each with its reasons."""
         scope, judged = self._to_review(asked)
         if asked.list_id:
             made = self._case_lists.seen(self._seen_list(officer, asked.list_id)[2])
@@ -427,7 +427,7 @@ class OfficerRoutes:
         )
 
     def _to_review(self, asked: PeriodQuestion) -> tuple[Scope, dict[str, str]]:
-        """Return the scope of a list, and the digest of each look's newest verdict."""
+        """Return the scope of a list, and the digest of each access event's newest verdict."""
         reviews = [each.review for each in self._reviews.all() if each.review]
         is_pending = asked.from_ms is None and asked.until_ms is None
         scope, settled = self._pending(reviews) if is_pending else self._scope(asked), self._log.settled()
@@ -468,20 +468,20 @@ class OfficerRoutes:
         line, note, scope = self._seen_list(officer, asked.list_id)
         judged = {each.look.strip().lower(): each for each in asked.findings}
         if len(judged) < len(asked.findings):
-            raise ProblemError(400, "review.twice", "one look has two verdicts", field="findings")
+            raise ProblemError(400, "review.twice", "one access has two verdicts", field="findings")
         if not all(clean(each.reason) for each in asked.findings):
             raise ProblemError(400, "review.no_reason", "each verdict needs a reason", field="findings")
         looks, cases = self._listed(
             line.act, scope, lambda look: look.id in judged or officer.has(look.visit.account), judged
         )
-        # A verdict on one look overrides that on its case.
+        # A verdict on one access overrides the verdict on its privacy case.
         verdicts = {look.id: judged[name] for name, case in cases.items() for look in case.looks}
         verdicts |= {name: each for name, each in judged.items() if name not in cases}
         self._require_not_own(
             officer, {k: v for k, v in looks.items() if k in verdicts or not asked.keep_open}, verdicts
         )
         if missing := verdicts.keys() - looks.keys():
-            detail = f"the list has no look or case {clean(min(missing))}"
+            detail = f"the list has no access or case {clean(min(missing))}"
             raise ProblemError(409, "review.look_unknown", detail, field="findings", hint=_AGAIN)
         if asked.keep_open:
             note = msgspec.structs.replace(note, scope=msgspec.structs.replace(scope, is_pending=False))
@@ -491,7 +491,7 @@ class OfficerRoutes:
     def _listed(
         self, act: str, scope: Scope, is_wanted: Callable[[Look], bool], names: Collection[str]
     ) -> tuple[dict[str, Look], dict[str, OpenCase]]:
-        """Return the wanted looks of a list, and the cases with some names, whose looks are wanted too."""
+        """Return the wanted access events of a list, and the privacy cases in ``names`` with all their events."""
         if act == "unusual":
             return {each.id: each for each in self._inquiry.unusual(scope, Tally()) if is_wanted(each)}, {}
         cases = {each.id: each for each in self._case_lists.seen(scope).cases}
@@ -499,12 +499,12 @@ class OfficerRoutes:
         return {each.id: each for each in looks}, {name: each for name, each in cases.items() if name in names}
 
     def _require_not_own(self, officer: Officer, looks: Mapping[str, Look], judged: Collection[str]) -> None:
-        """Refuse a verdict on one's own look, and the review of a list with one that nobody else has judged."""
+        """Refuse a verdict on one's own access, and the review of a list with one that nobody else has judged."""
         if own := {name for name, look in looks.items() if officer.has(look.visit.account)}:
             reviews = (each.review for each in self._reviews.all() if each.review)
             settled = {look for review in reviews for look, _, _ in review.findings}
             if open_looks := (own - settled) | own.intersection(judged):
-                detail = f"nobody reviews their own looks, and the list has one of {officer.name}: {min(open_looks)}"
+                detail = f"you cannot review your own access; the list has one by {officer.name}: {min(open_looks)}"
                 hint = "ask a deputy to sign a review with a verdict on it"
                 raise ProblemError(403, "review.own", detail, field="findings", hint=hint)
 
@@ -604,10 +604,10 @@ class OfficerRoutes:
 
     @_for_officers(operations.MISTAKE, Reveals.TRAIL, fresh="a mark on the access log")
     def mistake(self, asked: NewMistake, officer: Officer) -> MarkedLines:
-        """Mark a ``delivery``, or a ``line`` of a ``patient``, as mistaken. Patients see the ``reason``."""
+        """Mark a ``delivery``, or an entry (``line``) of a ``patient``, as mistaken. Patients see the ``reason``."""
         line_id = asked.line.strip().lower()
         if bool(asked.delivery) == bool(line_id) or (line_id and not _is_id(asked.patient)):
-            raise ProblemError(400, "request.invalid", "give either a delivery, or a patient and a line")
+            raise ProblemError(400, "request.invalid", "give either a delivery, or a patient and a log entry")
         has, now_ms = cache(officer.has), self._services.wall_ms()
 
         def is_own(line: Line) -> bool:
@@ -626,15 +626,15 @@ class OfficerRoutes:
         self._note_patients("mistake", officer, [asked.patient])
         count = self._log.mark_line(self._inquiry.patient(asked.patient).ids, line_id, mistake)
         if count.own:
-            raise ProblemError(403, "review.own", "nobody marks their own look", field="line", hint="ask a deputy")
+            raise ProblemError(403, "review.own", "you cannot mark your own access", field="line", hint="ask a deputy")
         if not count.marked:
-            detail = f"this patient has no line {clean(asked.line)} of the hospital's systems that is not marked yet"
+            detail = f"this patient has no unmarked log entry {clean(asked.line)} from the hospital's systems"
             raise ProblemError(404, "log.not_found", detail, field="line")
         return MarkedLines(**count._asdict())
 
     @_for_officers(operations.NOTES, Reveals.TRAIL)
     def notes(self, asked: PeriodQuestion, officer: Officer) -> OfficerNotes:
-        """What the officers have looked at in a period, the newest first."""
+        """What the officers have accessed in a period, the newest first."""
         scope = self._scope(asked)
         self._reviews.note("notes", Note(officer, scope=scope))
         notes = self._reviews.notes(scope.from_ms, scope.until_ms or END_MS, asked.limit + 1)
@@ -654,7 +654,7 @@ class OfficerRoutes:
 
     @_for_officers(operations.SIGNATURES, Reveals.TRANSACTIONS)
     def signatures(self, asked: PeriodQuestion, officer: Officer) -> OfficeSignatures:
-        """Who had the hospital's key sign a call at the desk or as an officer in a period, the newest first."""
+        """Which desk staff and officers had the hospital's key sign transactions in a period, the newest first."""
         scope = self._scope(asked)
         self._reviews.note("signatures", Note(officer, scope=scope))
         since_s = min(scope.from_ms, self._services.wall_ms()) // 1000 - 1
@@ -679,11 +679,11 @@ class OfficerRoutes:
 
     @route(STORE_TABLES.name, reveals=Reveals.NOTHING, body=JSON.of(Tables).up_to(_TABLES_BYTES_MAX))
     async def tables(self, request: Request) -> StoredTables:
-        """Store rows of ``staff``, ``patients`` and ``encounters``. ``refused`` names numbers of other people."""
+        """Store rows of ``staff``, ``patients`` and ``encounters``. ``refused`` lists MRNs of other people."""
         tables = await read_body(request, Tables)
         numbers = [each.patient for each in tables.encounters] + [each.number for each in tables.patients]
         if not all(map(_is_id, numbers)) or any(is_did(each.number) for each in tables.patients):
-            raise ProblemError(400, "request.invalid", "write a patient's number as SYSTEM|VALUE")
+            raise ProblemError(400, "request.invalid", "write a patient's MRN as SYSTEM|VALUE")
         await in_thread(self._log.keep_tables, tables, self._services.wall_ms())
         refused = await in_thread(self._names.import_all, [(each.number, each.person) for each in tables.patients])
         return StoredTables(refused=refused, shortened=await in_thread(self._log.shortened, numbers))
@@ -736,7 +736,7 @@ def _visit(visit: Visit, patient: Patient) -> PatientVisit:
 
 
 def _stays(look: Look) -> list[PatientStay]:
-    """Return the patient's stays that are nearest to a look, the oldest first."""
+    """Return the patient's stays that are nearest to an access event, the oldest first."""
     time_ms = look.visit.first_ms
     near = heapq.nsmallest(
         _STAYS_SHOWN, look.stays, key=lambda s: max(s.start_ms - time_ms, time_ms - (s.end_ms or END_MS))

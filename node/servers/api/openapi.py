@@ -1,6 +1,6 @@
-"""Writes ``/openapi.json``: adds answers, bodies, errors and logins to the paths and parameters that FastAPI finds.
+"""Writes ``/openapi.json``: adds responses, bodies, errors and logins to the paths and parameters that FastAPI finds.
 
-A route's answer is the return annotation of its method. The node loads this file when somebody asks for the document.
+A route's response is the return annotation of its method. The node imports this module on first use.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -32,7 +32,7 @@ SECURITY_SCHEMES = {
         "type": "http",
         "scheme": "bearer",
         "bearerFormat": "JWT",
-        "description": "On the token socket, the gateway passes on the access token of a program or of staff.",
+        "description": "On the token socket, the gateway passes on the access token of a service client or of staff.",
     },
 }
 
@@ -50,14 +50,14 @@ def describe(app: FastAPI, document: Json, login: str) -> None:
             if login:
                 operation["security"] = [] if route.anybody else [{login: []}]
     if not login:
-        # The operator's socket needs no login, and the same routes are behind the two entrances that do.
+        # The operator's socket needs no login, and the same routes are behind the two authenticators that do.
         document["security"] = [{}, *({name: []} for name in SECURITY_SCHEMES)]
     # This replaces FastAPI's own form of errors, which the node never sends.
     document["components"] = {"schemas": schemas.resolve(), "securitySchemes": SECURITY_SCHEMES}
 
 
 def _contents(annotation: Any) -> Iterator[Content]:
-    """Yield what a route can answer, by its return annotation. A bare ``Response`` says nothing."""
+    """Yield a route's possible responses, by its return annotation. A bare ``Response`` says nothing."""
     origin, arguments = get_origin(annotation), get_args(annotation)
     if origin in (Union, UnionType, Reply):
         for each in arguments:
@@ -115,7 +115,7 @@ def _responses(route: Route, handler: Callable[..., Any], schemas: _Schemas) -> 
 
 
 def _media(contents: list[Content], schemas: _Schemas) -> Json:
-    """Describe the contents of one answer by media type."""
+    """Describe the contents of one response by media type."""
     described: Json = {}
     for media_type in dict.fromkeys(each.media_type for each in contents):
         same = [each for each in contents if each.media_type == media_type]

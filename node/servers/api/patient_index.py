@@ -1,4 +1,4 @@
-"""The routes about the numbers and names by which this hospital knows its patients."""
+"""The routes of this hospital's patient index: MRNs (``numbers`` in paths and JSON) and demographics."""
 
 from collections.abc import Sequence
 from datetime import date
@@ -68,17 +68,17 @@ from node.servers.api.routes import (
 )
 from node.servers.api.trail import named
 
-# --- Numbers ----------------------------------------------------------------------------------------------------------
+# --- MRNs -------------------------------------------------------------------------------------------------------------
 
-Confirmed = Annotated[bool, Query(description="somebody has confirmed whose they are")]
-Keep = Annotated[bool, Query(description="remember them as this patient's")]
+Confirmed = Annotated[bool, Query(description="somebody has confirmed whose MRNs these are")]
+Keep = Annotated[bool, Query(description="store the MRNs as this patient's")]
 Number = Annotated[str, Query(max_length=512, description="system|value")]
 PatientId = Annotated[str, Query(alias="id", max_length=64, description="the id that this member's FHIR server gives")]
 Numbers = Annotated[tuple[str, ...], Query(max_length=64, description="each as system|value")]
 
 
 class PeopleOfFile(msgspec.Struct, forbid_unknown_fields=True):
-    """The Patient resources of a file. With ``same_person``, somebody has confirmed their names and birth dates."""
+    """The Patient resources of a delivery. With ``same_person``, their names and birth dates are confirmed."""
 
     people: tuple[FhirPatient, ...] = ()
     same_person: bool = False
@@ -86,10 +86,10 @@ class PeopleOfFile(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PatientNumberRoutes:
-    """The routes that compare, store and find patients' numbers."""
+    """The routes that compare, store and find patients' MRNs."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
 
     @route(
@@ -108,17 +108,17 @@ class PatientNumberRoutes:
         keep: Keep = False,
         confirmed: Confirmed = False,
     ) -> NumberComparison:
-        """Compare the patient's numbers in a file with those that this member knows. ``keep`` stores them.
+        """Compare the patient's MRNs in a delivered file with those that this member knows. ``keep`` stores them.
 
         The optional body has the file's Patient resources in ``people``. Their names and birth dates are compared too.
-        The answer lists as ``ignored`` the placeholders, and the numbers of systems that identify nobody here.
+        The response lists as ``ignored`` the placeholders, and the identifiers of systems that identify nobody here.
         Its ``standing`` is ``known``, ``first`` or ``unfamiliar``.
         """
         did, numbers = person(patient, "patient"), self._services.patient_numbers
         stated = await read_body(request, PeopleOfFile)
         standing = await numbers.compare(did, number, is_confirmed=confirmed)
         if standing == "another":
-            detail = "this member knows another patient by a number in the file"
+            detail = "an MRN in the file belongs to another patient at this member"
             raise ProblemError(409, "patient.another", detail, field="number")
         traits = traits_of(stated.people)
         if not stated.same_person:
@@ -141,7 +141,7 @@ class PatientNumberRoutes:
         body=OPTIONAL.of(PeopleOfFile),
     )
     async def check(self, request: Request, patient: PatientDid, number: Numbers = ()) -> MatchingPatient:
-        """Refuse ``people`` with another name or birth date than these numbers had. Else store what is new of them."""
+        """Refuse ``people`` whose name or birth date conflicts with these MRNs. Otherwise store their new details."""
         did, people = person(patient, "patient"), (await read_body(request, PeopleOfFile)).people
         await require_same_person(self._services.filing, did, number, traits_of(people))
         await self._learn(did, number, people)
@@ -164,19 +164,20 @@ class PatientNumberRoutes:
     async def patient(
         self, number: Number = "", patient_id: PatientId = "", patient: PatientDid = "", beside: Numbers = ()
     ) -> PatientIdentifiers:
-        """Find a patient by a number, an id of this member's FHIR server, or a DID; with all known numbers.
+        """Find a patient by an MRN, an id of this member's FHIR server, or a DID; with all known MRNs.
 
-        ``beside`` are the person's other numbers. If one is of a named system, a number of another finds nobody.
+        ``beside`` are the person's other identifiers. If one is of a configured system, an identifier of another system
+        finds nobody.
         """
         if sum(map(bool, (number, patient_id, patient))) != 1:
-            raise ProblemError(400, "request.invalid", "give a number, an id or a patient", field="number")
+            raise ProblemError(400, "request.invalid", "give an MRN, an id or a patient", field="number")
         did = person(patient, "patient") if patient else b""
         numbers = self._services.patient_numbers
         if number:
             self._services.patient_search.names.require_shown()
         known = await numbers.find_patient(number=number, patient_id=patient_id, did=did)
         if known is None or (number and number not in numbers.identifying([number, *beside])):
-            detail, hint = "this member knows no such patient", "remember their numbers: POST /v1/patient-numbers"
+            detail, hint = "this member knows no such patient", "store their MRNs: POST /v1/patient-numbers"
             raise ProblemError(404, "patient.unknown", detail, hint=hint)
         return PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.numbers))
 
@@ -198,16 +199,16 @@ def cause_of(services: Services, request: Request, by: str, reason: str) -> Caus
     return Cause(services.wall_ms(), by, reason)
 
 
-# --- Wrong links of numbers -------------------------------------------------------------------------------------------
+# --- MRNs linked to the wrong patient ---------------------------------------------------------------------------------
 
 _MOVES = "/v1/patient-numbers/moves"
 
 
 class NumberMoves:
-    """The routes that move a number to another patient, and show the trace of that."""
+    """The routes that move an MRN to another patient, and show its history."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._numbers = services.patient_numbers
         self._mover = NumberMover(services.filing)
@@ -215,7 +216,7 @@ class NumberMoves:
 
     @route(operations.NUMBER_HISTORY.name, reveals=Reveals.IDENTITY)
     async def trace(self, number: Number) -> NumberHistory:
-        """Whose number this is, and how it was moved between patients."""
+        """Whose MRN this is, and how it was moved between patients."""
         number = await in_thread(self._whole_number, number)
         owner, moves = await self._mover.owner(number), await in_thread(self._numbers.moves, number)
         shown = [
@@ -238,7 +239,7 @@ class NumberMoves:
         body=JSON.of(NumbersToMove),
     )
     async def move(self, request: Request) -> MoveProgress:
-        """Give numbers to the right patient, with the records that came by them. Repeat it while any are ``left``."""
+        """Move MRNs to the right patient, with the records that came with them. Repeat it while any are ``left``."""
         wish = await read_body(request, NumbersToMove)
         target = known_patient(self._services, wish.patient)
         async with self._moving:
@@ -255,26 +256,26 @@ class NumberMoves:
                     self._services.patient_search.on_move(target)
 
     def _whole_number(self, typed: str) -> str:
-        """Add the system to a number, as the desk does. An unknown number stays as it was typed.
+        """Qualify an MRN with its system, as the registration desk does. An unknown MRN stays as typed.
 
         Raises:
-            ProblemError: it fits several numbers.
+            ProblemError: it matches several MRNs.
         """
         if "|" in typed or self._numbers.owner(typed):
             return typed
         names, value = self._services.patient_search.names, one_line(typed)
         known = {each for patient in names.by_typed_number(value) for each in patient.numbers}
-        # The id of a Patient resource has no system, and often repeats the hospital's number.
+        # The id of a Patient resource has no system, and often repeats the MRN.
         fitting = [each for each in known if not each.startswith("|") and plain_number(each) == plain_number(value)]
         if len(fitting) > 1:
-            detail, hint = f"{value} fits {len(fitting)} numbers", "write the number as SYSTEM|VALUE"
+            detail, hint = f"{value} matches {len(fitting)} MRNs", "write the MRN as SYSTEM|VALUE"
             raise ProblemError(400, "request.invalid", detail, field="number", hint=hint)
         whole = names.whole_number(value)
         return whole if self._numbers.owner(whole) else typed
 
 
 # --- Names ------------------------------------------------------------------------------------------------------------
-# Names travel in bodies, because addresses may be logged.
+# Names travel in bodies, because URLs may be logged.
 
 _NAMES = "/v1/patient-names"
 NOTES_MAX = 10_000
@@ -282,7 +283,7 @@ _DAYS_SHOWN = 30
 
 
 class PatientsToName(msgspec.Struct, forbid_unknown_fields=True):
-    """The DIDs of the patients whose names somebody wants. ``details`` adds sex, hospital number and death."""
+    """The DIDs of the patients whose names somebody wants. ``details`` adds sex, MRN and death."""
 
     patients: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
     details: bool = False
@@ -296,7 +297,7 @@ class PatientNameRoutes:
     """The routes that store, find and forget patients' names."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._search = services.patient_search
         self._forgetting = services.forgetting
@@ -305,11 +306,11 @@ class PatientNameRoutes:
 
     @route(operations.NAME_PATIENT.name, reveals=Reveals.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
     async def state(self, request: Request) -> PatientMatch:
-        """Store a name, a birth date and an address under the hospital's number. ``patient`` links it to a DID."""
+        """Store a name, a birth date and an address under an MRN. ``patient`` links it to a DID."""
         stated, names = await read_body(request, TypedName), self._search.names
         did = known_patient(self._services, stated.patient) if stated.patient else None
         if not one_line(stated.number).rpartition("|")[2]:
-            raise ProblemError(400, "request.invalid", "give the hospital's number of the patient", field="number")
+            raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
         async with self._stating:
             number = await in_thread(names.whole_number, one_line(stated.number))
             known = await in_thread(names.by_number, number)
@@ -347,18 +348,18 @@ class PatientNameRoutes:
         )
 
     def _require_free(self, owner: bytes | None, did: bytes | None) -> None:
-        """Refuse to link a number to a DID if it has another owner."""
+        """Refuse to link an MRN to a DID if it has another owner."""
         if not owner or did in (None, owner):
             return
         if is_unclaimed(self._services.ledger.state, owner):
-            detail, hint = "this number has a file without a key", "let the patient claim it: caretrace patient claim"
+            detail, hint = "this MRN has an unclaimed chart", "let the patient claim it: caretrace patient claim"
             raise ProblemError(409, "patient.unclaimed", detail, field="number", hint=hint)
-        hint = "check the number; if the earlier link is wrong, use caretrace patient move-number"
-        detail = "this hospital knows another patient by this number"
+        hint = "check the MRN; if the earlier link is wrong, use caretrace patient move-number"
+        detail = "this hospital knows another patient by this MRN"
         raise ProblemError(409, "patient.another", detail, field="number", hint=hint)
 
     async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
-        """Note a request like a search, because its answer has what the hospital knew of these numbers."""
+        """Log the request as a search, because its response reveals what the hospital knew about these MRNs."""
         cause = cause_of(self._services, request, stated.by or "operator", "")
         member, number = self._services.custodian.member, one_line(stated.number)
         note = SearchNote(time_ms=cause.time_ms, who=cause.by, member=member, number=number, found=found)
@@ -381,17 +382,19 @@ class PatientNameRoutes:
         return typed
 
     def _mistyped(self, typed: str, right: str, did: bytes | None) -> list[str]:
-        """Return the number that a right one replaces. Nothing is left to do if it is unknown."""
+        """Return the mistyped MRN that the correct one replaces; nothing if it is unknown."""
         names = self._search.names
         number = names.whole_number(one_line(typed))
         known = names.by_number(number)
         if known is None or number == right:
             return []
         if known.did not in (None, did):
-            raise ProblemError(409, "patient.another", f"{typed} is another patient's number", field="replaces")
+            raise ProblemError(409, "patient.another", f"{typed} is another patient's MRN", field="replaces")
         if known.did and (not names.is_typed(number) or self._has_records(known.did, number)):
-            hint = "if it is another patient's number, use caretrace patient move-number"
-            raise ProblemError(409, "patient.number_in_use", f"files came with {typed}", field="replaces", hint=hint)
+            hint = "if it is another patient's MRN, use caretrace patient move-number"
+            raise ProblemError(
+                409, "patient.number_in_use", f"data was ingested under {typed}", field="replaces", hint=hint
+            )
         return [number]
 
     def _has_records(self, did: bytes, number: str) -> bool:
@@ -410,10 +413,10 @@ class PatientNameRoutes:
         body=JSON.of(NameSearch),
     )
     async def find(self, request: Request) -> PatientMatches:
-        """Find patients by the hospital's number, or by name and birth date. Each search is noted.
+        """Find up to 10 patients by MRN, or by name and birth date. Each search is logged.
 
-        In an emergency, a clinician asks all hospitals with ``everywhere``. ``unanswered`` names the silent ones.
-        It finds at most 10.
+        In an emergency, a clinician asks all hospitals with ``everywhere``. ``unanswered`` lists those that did not
+        respond.
         """
         search, asked = await read_body(request, NameSearch), request.scope.get("asked")
         who = self._clinician(asked) if asked else cause_of(self._services, request, search.by or "operator", "").by
@@ -467,7 +470,7 @@ class PatientNameRoutes:
         """Remove name, birth date, address and e-mail address of a ``patient``, or of the person with a ``number``."""
         wish, names = await read_body(request, NameToForget), self._search.names
         if bool(wish.number) == bool(wish.patient):
-            raise ProblemError(400, "request.invalid", "give a number or a patient", field="number")
+            raise ProblemError(400, "request.invalid", "give either an MRN or a patient", field="number")
         found: NamedPatient | None = await in_thread(
             lambda: (
                 names.by_number(names.whole_number(one_line(wish.number)))
@@ -491,18 +494,18 @@ class PatientNameRoutes:
     @route(operations.SEARCHES.name, reveals=Reveals.TRAIL, offices=[OFFICER])
     async def searches(
         self,
-        first: Annotated[date | None, Query(alias="from", description="a day of the hospital; 30 days ago")] = None,
-        last: Annotated[date | None, Query(alias="to", description="a day of the hospital; today")] = None,
+        first: Annotated[date | None, Query(alias="from", description="local date; default: 30 days ago")] = None,
+        last: Annotated[date | None, Query(alias="to", description="local date; default: today")] = None,
         number: Annotated[str, Query(max_length=512, description="only those that showed this patient")] = "",
         limit: Annotated[int, Query(ge=1, le=NOTES_MAX, description="how many at most")] = NOTES_MAX,
     ) -> PatientSearchNotes:
-        """Who has searched for which patients, the newest first. ``damaged`` counts notes that cannot be read."""
+        """Who has searched for which patients, the newest first. ``damaged`` counts unreadable log entries."""
 
         def read() -> list[SearchNote | None]:
             zone = zone_of(zone_name(self._services.log_sources))
             until = last or day_of(self._services.wall_ms(), zone)
             since = first or _days_later(until, -_DAYS_SHOWN)
-            # The files have days of UTC.
+            # The log files are split by UTC day.
             near = self._search.notes.read(_days_later(since, -1), _days_later(until, 1))
             notes = (each for each in near if not each or since <= day_of(each.time_ms, zone) <= (last or date.max))
             patients = self._search.names.by_typed_number(number) if number else []
@@ -531,7 +534,7 @@ class PatientNameRoutes:
 
 def _require_same(differences: list[str]) -> None:
     if differences:
-        detail = f"this hospital knows the patient or the number with another {' and '.join(differences)}"
+        detail = f"this hospital knows the patient or the MRN with another {' and '.join(differences)}"
         hint = "check who the patient is; if it is the same person, confirm it"
         raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
 

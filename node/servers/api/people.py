@@ -1,8 +1,8 @@
 """The routes about patients and practitioners as people: who they are, who acts for them, and their keys.
 
-``People`` shows a person, and the patients of a practitioner or a delegate. ``Guardians`` attests a guardian.
-``WithoutKey`` and ``KeyBoxLists`` help patients to get their key back. ``StaffLists`` gives practitioners their names.
-The names and numbers of patients are in ``patient_names``.
+``PeopleRoutes`` shows a person, and the patients of a practitioner or a delegate. ``AttestationRoutes`` attests a
+guardian. ``KeyRecoveryRoutes`` and ``KeyBoxRoutes`` help patients to get their key back. ``StaffListRoutes`` gives
+practitioners their names. Patients' names and MRNs are in ``patient_index``.
 """
 
 from collections.abc import Iterator
@@ -79,7 +79,7 @@ from node.servers.api.security_log import CHANGING_CALLS
 
 # --- Who people are, and whose patients -------------------------------------------------------------------------------
 
-After = Annotated[str, Query(max_length=64, description="the value next of the previous page")]
+After = Annotated[str, Query(max_length=64, description="`next` from the previous page")]
 
 
 class PhysicianSearch(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
@@ -92,7 +92,7 @@ class People:
     """The routes that show people, their patients, and a patient's other DIDs. They only read."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._named = services.named
@@ -115,10 +115,10 @@ class People:
     ) -> answers.Person:
         """The person with this DID, and the name that their hospital gives a practitioner.
 
-        With ``keys``, only the data that is needed to seal something to them and their hospitals.
+        With ``keys``, only the data that is needed to encrypt for them and their hospitals.
 
         People without a relation to a patient never get more about them. They get the ``name`` of a stranger only with
-        ``choosing``, to choose a practitioner for a consent. Otherwise the answer has ``name_withheld``.
+        ``choosing``, to choose a practitioner for a consent. Otherwise the response has ``name_withheld``.
         """
         shown = show_person(self._ledger.state, person(did, "did"), self._time_s)
         if shown is None:
@@ -238,7 +238,7 @@ class People:
 
     @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=authorization.patient_or_readers)
     async def links(self, patient: PatientDid) -> answers.PatientLinks:
-        """A patient's links as they are sealed; ``other`` is the other DID, if the patient has told this member."""
+        """A patient's encrypted links; ``other`` is the other DID, if the patient has told this member."""
         found = [
             answers.PatientLink(
                 link=show_id("link", each.entry.link),
@@ -252,7 +252,7 @@ class People:
 
 
 def _only_keys(shown: answers.Person) -> answers.Person:
-    """Return what is needed to seal something to a person and their hospitals."""
+    """Return what is needed to encrypt for a person and their hospitals."""
     return answers.Person(
         did=shown.did,
         kind=shown.kind,
@@ -275,7 +275,7 @@ _decode_appointment = msgspec.msgpack.Decoder(bytes).decode
 
 
 class Guardians:
-    """The route by which a member attests a guardian, or the claim of a file, as the first of two."""
+    """The route by which a member attests a guardian, or the claim of a chart, as the first of two."""
 
     def __init__(self, services: Services) -> None:
         """Sign with this member's service key."""
@@ -285,9 +285,9 @@ class Guardians:
 
     @route(operations.ATTEST.name, reveals=Reveals.NOTHING, body=PACKED)
     async def attest(self, request: Request) -> MemberSignature:
-        """Sign the appointment of a guardian, or the claim of an unclaimed file, as the first of two members.
+        """Sign the appointment of a guardian, or the claim of an unclaimed chart, as the first of two members.
 
-        The body is the call's body as one MessagePack value; another member pays for the call and signs last.
+        The body is the transaction body as one MessagePack value; another member pays for it and signs last.
         """
         try:
             body = _decode_appointment(await request.body())
@@ -305,13 +305,13 @@ class Guardians:
                 not (is_claim or isinstance(said, AppointGuardian)),
                 "sponsor.method",
                 "method",
-                "neither a guardian's appointment nor the claim of an unclaimed file",
+                "the transaction is neither a guardian's appointment nor the claim of an unclaimed chart",
             ),
             (
                 call.body.chain_id != self._custodian.chain_id,
                 "tx.other_network",
                 "chain_id",
-                "it is for another network",
+                "signed for another network",
             ),
             (
                 call.body.signers[place] != self._custodian.service_key,
@@ -319,7 +319,7 @@ class Guardians:
                 "signers",
                 f"the service key of {self._custodian.member} is not the first of two members' keys",
             ),
-            (bool(expired), expired, "not_after_s", "it must be valid now, and for at most 24 hours"),
+            (bool(expired), expired, "not_after_s", "the transaction must be valid now, and for at most 24 hours"),
         ):
             if is_wrong:
                 raise ProblemError(400, code, detail, field=field, hint=hint_of(code))
@@ -330,10 +330,9 @@ class Guardians:
 
 
 # --- Keys -------------------------------------------------------------------------------------------------------------
-# Hospitals keep sealed keys for patients (``node.hospital.people.key_backups``), and helpers can confirm a new key.
+# Hospitals keep wrapped keys for patients (``node.hospital.people.key_backups``), and helpers can confirm a new key.
 
 RECOVERY = "/v1/recovery"
-FIND_KEY_BOX = "/v1/key-box"
 PLACE_BYTES = 32
 _KEY_BOX_STATUSES = {
     "key_box.invalid": 400,
@@ -343,7 +342,7 @@ _KEY_BOX_STATUSES = {
 }
 
 PatientInPath = Annotated[str, Path(max_length=64, description="the patient's DID")]
-SealedKey = Annotated[Response, Content(OCTETS, "The sealed key.")]
+SealedKey = Annotated[Response, Content(OCTETS, "The wrapped key.")]
 NewKey = Annotated[str, Query(max_length=64, description="the new key, written as a DID")]
 
 
@@ -351,12 +350,12 @@ class WithoutKey:
     """The routes for patients who have no key that could sign a request: it is lost, or their phone is new.
 
     Only those who know a new key see its progress. Anybody who knows the patient's DID learns whether they have chosen
-    helpers, and whether the file is unclaimed. An unknown DID looks like a claimed one without helpers.
-    The place of a sealed key is as hard to guess as a key.
+    helpers, and whether the chart is unclaimed. An unknown DID looks like a claimed one without helpers.
+    The lookup id (``place``) of a wrapped key is as hard to guess as a key.
     """
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._ledger = services.ledger
         self._boxes = services.key_boxes
 
@@ -373,25 +372,25 @@ class WithoutKey:
 
     @route("POST /v1/key-box", reveals=Reveals.REGISTRATION, anybody=True, body=BINARY)
     async def key_box(self, request: Request) -> SealedKey:
-        """The sealed key at a place. The place is the body, so that it appears in no log."""
+        """The wrapped key with a lookup id (``place``). The id is the body, so that it appears in no log."""
         place = await request.body()
         if len(place) != PLACE_BYTES:
-            raise ProblemError(400, "request.invalid", f"the body must be a place of {PLACE_BYTES} bytes")
+            raise ProblemError(400, "request.invalid", f"the body must be a key box's lookup id of {PLACE_BYTES} bytes")
         with _key_box_problems():
             sealed = await self._boxes.find(place, _device(request))
         return Response(sealed, media_type=OCTETS, headers={"cache-control": "no-store"})
 
 
 class KeyBoxLists:
-    """The routes with which patients see and change what opens their key."""
+    """The routes with which patients list and change their key boxes: the wrapped backups of their key."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's boxes."""
+        """Use a node's key boxes."""
         self._boxes = services.key_boxes
 
     @route("GET /v1/people/{did}/key-boxes", reveals=Reveals.REGISTRATION, people=authorization.person_in_path)
     async def key_boxes(self, did: PatientInPath) -> answers.KeyBackups:
-        """A patient's boxes, and whether the other hospital has the same."""
+        """A patient's key boxes, and whether the other hospital has the same."""
         with _key_box_problems():
             return _show_boxes(await self._boxes.show(person(did, "did")))
 
@@ -402,7 +401,7 @@ class KeyBoxLists:
         body=PACKED,
     )
     async def change_key_boxes(self, did: PatientInPath, request: Request) -> answers.KeyBackups:
-        """Replace a patient's boxes by a list that they have signed."""
+        """Replace a patient's key boxes by a list that they have signed."""
         with _key_box_problems():
             return _show_boxes(await self._boxes.change(person(did, "did"), await request.body(), _device(request)))
 
@@ -455,7 +454,7 @@ class StaffLists:
     """The routes about staff lists: the names that each member gives its own people in trails."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._staff = services.staff
         self._ledger = services.ledger
         self._member = services.custodian.member

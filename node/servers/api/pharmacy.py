@@ -38,13 +38,13 @@ _OTHER_CODES = frozenset(("scan.gtin_only", "scan.hibc", "scan.ifa", "scan.isbt"
 
 
 # --- The counter ------------------------------------------------------------------------------------------------------
-# The pharmacist who has a pack in hand scans it, gives it out, or undoes that.
+# A pharmacist scans a pack, dispenses it, or undoes that.
 
 
 class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
     """A pack at the counter, and the ``patient`` who gets it.
 
-    If it has no serial number, its ``lot`` names it. Once it is given out, it also needs its ``handover``.
+    If it has no serial number, its ``lot`` names it. Once it is dispensed, it also needs its ``handover``.
     """
 
     gtin: str
@@ -56,7 +56,7 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
     unchecked: bool = False
 
     def checked(self) -> "CounterPack":
-        """Return it with its numbers in the form in which they are compared."""
+        """Return the pack with its GTIN, lot and serial number validated and normalised."""
         if self.serial is None and self.lot is None:
             raise TradeError("request.invalid", "name the serial number, or at least the lot", "serial")
         serial, lot = None if self.serial is None else gs1.serial(self.serial), self.lot
@@ -64,10 +64,10 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
 
 
 class PharmacyCounter:
-    """The routes of the counter."""
+    """The routes with which a pharmacist verifies and dispenses packs."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._trade = services.trade
         self._barcodes = Barcodes(services.ledger, services.trade)
@@ -79,7 +79,7 @@ class PharmacyCounter:
     ) -> CounterVerdict:
         """The verdict on a scanned pack. ``sure=false`` says that Caps Lock may have changed its letters.
 
-        For a code without a serial number, ``handover`` asks about the pack that was given out by that act.
+        For a code without a serial number, ``handover`` identifies a pack that was dispensed.
         """
         try:
             read, fault = await trying(self._barcodes.read(text))
@@ -168,10 +168,10 @@ class PharmacyCounter:
         body=JSON.of(CounterPack),
     )
     async def give(self, request: Request) -> CounterVerdict:
-        """Give a pack out, to ``patient`` or else to the ward "Counter". The answer is that of a new scan.
+        """Dispense a pack to ``patient``, or else to the ward "Counter". The response is that of a new scan.
 
-        With ``unchecked``, a node that is cut off notes the pack, and reports it later.
-        Without a serial number, each request takes one more pack of the lot. A token must be for the pages' client.
+        With ``unchecked``, a disconnected node stores the handover, and reports it later. Without a serial number, each
+        request takes one more pack of the lot. A token must be for the pages' client.
         """
         wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
         patient = None if wish.patient is None else self._patient(wish.patient)
@@ -182,7 +182,9 @@ class PharmacyCounter:
             facts = await self._facts(named, pack)
             answer, later = answer_to(facts), named.unchecked and may_give_unchecked(facts)
             if answer.code != "genuine" and not later:
-                raise TradeError("product.not_usable", f"the answer for this pack is {answer.code}", "serial")
+                raise TradeError(
+                    "product.not_usable", f"this pack cannot be dispensed: its verdict is {answer.code}", "serial"
+                )
             pack = pack or self._trade.lot_stock.to_give(named.gtin, named.lot or "", 1)[0]
             await self._trade.handovers.give(pack, pharmacist, patient, facts.latest_s, later=later)
             return await self._verdict(named, pack)
@@ -203,7 +205,7 @@ class PharmacyCounter:
         body=JSON.of(CounterPack),
     )
     async def undo(self, request: Request) -> CounterVerdict:
-        """Return a pack to stock that was given out by mistake, within 10 days. The answer is that of a new scan."""
+        """Return a pack that was dispensed by mistake to stock, within 10 days. The response is that of a new scan."""
         wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
 
         async def work() -> CounterVerdict:
@@ -211,7 +213,7 @@ class PharmacyCounter:
             pack = self._pack(named)
             facts = await self._facts(named, pack)
             if pack is None or not facts.is_undoable:
-                raise TradeError("product.not_dispensed", "this member has not dispensed it in the last 10 days")
+                raise TradeError("product.not_dispensed", "this member has not dispensed this pack in the last 10 days")
             if not facts.is_fresh and not self._trade.book.unreported(self._trade.stock.unit(pack)):
                 code = "product.cannot_say"
                 raise ProblemError(409, code, words_of(code), hint=hint_of(code))
@@ -222,7 +224,7 @@ class PharmacyCounter:
 
 
 def _name_of(handover: Handover) -> str:
-    """Return the name of the act that gave a pack out. Unlike a serial number, it says nothing about the pack."""
+    """Return the id of a handover. Unlike a serial number, it says nothing about the pack."""
     return f"{handover.series.hex()}.{handover.number}.{handover.time_s}"
 
 
@@ -239,7 +241,7 @@ def _show_verdict(facts: Facts, fault: Omittable[str] = UNSET) -> CounterVerdict
 
 
 def _reading_after(refusal: str) -> Reading:
-    """Return what a refusal says of the text. If lists are missing, the text is fine and the node cannot say."""
+    """Classify a scan by its refusal code. If serial number lists are missing, the scan itself is fine."""
     if refusal == "product.lists_missing":
         return "exact"
     return "other" if refusal in _OTHER_CODES else "unclear" if refusal.startswith("scan.") else "none"
@@ -258,7 +260,7 @@ class PharmacyArrivals:
     """The routes of the page on which pharmacists receive and unpack goods."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._trade = services.trade
 
     @route("GET /v1/counter/arrivals", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
@@ -274,7 +276,7 @@ class PharmacyArrivals:
         body=JSON.of(Receive),
     )
     async def receive(self, request: Request) -> Arrivals:
-        """Accept a shipment or a part of it, or send it back. The answer comes once the ledger has that."""
+        """Accept a shipment or a part of it, or send it back. This waits for the commit."""
         wish = decode_json(await request.body(), Receive)
         left = await self._after(carry_out(wish, self._trade))
         who = encode_did(pharmacist) if (pharmacist := _pharmacist(request)) else "the operator"
@@ -289,7 +291,7 @@ class PharmacyArrivals:
         body=JSON.of(Unpack),
     )
     async def unpack(self, request: Request) -> Arrivals:
-        """Open a container. The answer comes once the ledger has that."""
+        """Open a container. This waits for the commit."""
         return await self._after(carry_out(decode_json(await request.body(), Unpack), self._trade))
 
     async def _after(self, act: Awaitable[list[Submission]]) -> Arrivals:
@@ -312,13 +314,13 @@ class PharmacyNotices:
     """The routes about what a pharmacy must attend to."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._trade = services.trade
 
     @route("GET /v1/counter/notices", reveals=Reveals.GOODS, people=authorization.own_pharmacists)
     async def notices(self) -> CounterNotices:
-        """Recalls that concern this member's stock or patients, and packs that were given out but are not reported."""
+        """Recalls that concern this member's stock or patients, and packs that were dispensed but are not reported."""
         since_s = self._services.wall_ms() // 1000 - UNDO_DAYS * 86_400
         gone = (each for each in self._trade.book.unreported() if each.refusal is None or each.time_s >= since_s)
         unreported = list(map(self._unreported, gone))
@@ -345,7 +347,7 @@ class PharmacyNotices:
         body=JSON.of(TaskState),
     )
     async def mark_task(self, request: Request) -> CounterNotices:
-        """Note that a task of a recall is done, or open again. Only this node stores that."""
+        """Mark a recall task as done, or reopen it. Only this node stores that."""
         wish = decode_json(await request.body(), TaskState)
         if not any(task.task == wish.task for recall in (await self.notices()).recalls for task in recall.tasks):
             raise ProblemError(409, "request.invalid", "no recall has this task; it may have changed", field="task")

@@ -1,8 +1,8 @@
 """The routes about medicines and devices. ``node.hospital.supply_chain`` does the work.
 
-``Products`` has this member's acts, verification, history and stock. ``Implants`` follows devices after they were
-implanted, so that recalls reach them. ``product_acts`` carries the acts out, ``scanning`` reads and judges
-barcodes, and ``pharmacy`` serves the pages for pharmacists.
+``ProductRoutes`` has this member's operations (``acts`` in paths), verification, history and stock. ``ImplantRoutes``
+tracks implanted devices, so that recalls reach them. ``product_operations`` runs the operations, ``scanning`` reads and
+verifies barcodes, and ``pharmacy`` serves the pages for pharmacists.
 """
 
 from functools import partial, reduce
@@ -60,7 +60,7 @@ from node.servers.api.routes import (
 )
 from node.servers.api.scanning import READ_AGAIN, Barcodes, InQuery, Scanned, Verdicts, trying
 
-# --- Acts, verification, history and stock ----------------------------------------------------------------------------
+# --- Operations, verification, history and stock ----------------------------------------------------------------------
 
 ACT_BYTES_MAX = 4 << 20
 CATALOG_BYTES_MAX = 32 << 20
@@ -72,7 +72,7 @@ class Products:
     """The routes about products."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._ledger = services.ledger
         self._trade = services.trade
         self._member = services.custodian.member
@@ -88,13 +88,15 @@ class Products:
         status=202,
     )
     async def act(self, request: Request, act: InPath) -> SubmittedActs:
-        """Carry out a product act in this member's name. The answer has the submitted calls.
+        """Run a product operation in this member's name. ``calls`` are the submitted transactions.
 
         An implant with ``serial_unknown``, and its ``take-back``, have none.
         """
         form = FORMS.get(act)
         if form is None:
-            raise ProblemError(404, "http.no_such_path", f"one of {', '.join(FORMS)}", field="act")
+            raise ProblemError(
+                404, "http.no_such_path", f"unknown operation; use one of {', '.join(FORMS)}", field="act"
+            )
         wish = decode_json(await request.body(), form)
         done = await trying(carry_out(wish, self._trade))
         calls = [
@@ -115,8 +117,8 @@ class Products:
     ) -> PackVerdict:
         """Whether a pack is genuine. ``exp`` (YYMMDD) also compares its expiry, and ``history=true`` adds its history.
 
-        ``in_hand=false`` asks only about the number, wherever the pack is.
-        The answer also has the fields of GS1's Lightweight Messaging Standard: ``data``, ``responderGLN``,
+        ``in_hand=false`` asks only about the serial number, wherever the pack is.
+        The response also has the fields of GS1's Lightweight Messaging Standard: ``data``, ``responderGLN``,
         ``corrUUID``.
         """
         steps = request.scope["raw_path"].decode("latin-1").split("/")
@@ -129,7 +131,7 @@ class Products:
     async def verify_without_lot(
         self, request: Request, gtin: InPath, serial: InPath, proof: bool = True
     ) -> PackVerdict:
-        """The same for a pack whose lot is unknown."""
+        """Whether a pack is genuine, if its lot is unknown."""
         return await self._verify(self._pack(gtin, serial, None), request, proof=proof)
 
     async def _verify(self, pack: Pack, request: Request, *, proof: bool) -> PackVerdict:
@@ -177,7 +179,7 @@ class Products:
         )
 
     def _is_in_hand(self, request: Request) -> bool:
-        """Tell whether the pack is at this member. Patients, others' staff and GS1's messages ask about a number."""
+        """Tell whether the pack is at this member. Patients, outside staff and GS1 messages only check a serial."""
         if not _is_insider(request):
             return False
         asked = request.query_params
@@ -190,7 +192,7 @@ class Products:
     async def check_connectivity(self, request: Request, gtin: InQuery) -> Gs1Responder:
         """Whether packs of this product can be verified here (GS1 Lightweight Messaging Standard)."""
         if not is_made_here(self._ledger.state, self._pack(gtin, "0", None).gtin):
-            raise not_found("maker of this product", "product.not_maker")
+            raise not_found("manufacturer of this product", "product.not_maker")
         shown = Gs1Responder()
         self._add_responder(shown, request.query_params)
         return shown
@@ -314,10 +316,10 @@ OptionalDid = Annotated[str | None, Query(alias="patient", max_length=64, descri
 
 
 class Implants:
-    """The routes about implants. Implanting a device is one of the product acts."""
+    """The routes about implants. Implanting a device is one of the product operations."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._implants = services.trade.implants
 
@@ -357,7 +359,7 @@ _VERDICTS = {"sent": "not-here", "given-here": "dispensed"}
 
 
 def _with_answer(shown: PackVerdict, answer: Answer) -> PackVerdict:
-    """Add the answer to what the ledger says of a number. ``verdict`` changes only where ``genuine`` would be false."""
+    """Add the verification result to the ledger's verdict, which changes only if ``genuine`` would be wrong."""
     if shown.verdict == "genuine" and answer.colour != "green":
         shown.verdict, shown.reason = _VERDICTS.get(answer.code, answer.code), answer.code
     shown.answer = answer.code
@@ -377,10 +379,10 @@ def _refuse_message(answer: Answer) -> None:
     """Refuse a verification message that this node cannot answer, since a partner takes "not verified" for a fake.
 
     Raises:
-        ProblemError: no member makes the product (404), or this node may have missed news (503).
+        ProblemError: no member makes the product (404), or this node may be out of date (503).
     """
     if answer.code == "not-covered":
-        raise not_found("maker of this product", "product.not_maker")
+        raise not_found("manufacturer of this product", "product.not_maker")
     if answer.code == "cannot-say":
         code = "product.cannot_say"
         raise ProblemError(503, code, words_of(code), hint=hint_of(code))

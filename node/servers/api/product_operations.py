@@ -1,4 +1,4 @@
-"""Carries out the acts on goods that ``caretrace.operations.goods`` declares."""
+"""Runs the supply chain operations that ``caretrace.operations.goods`` declares."""
 
 from collections.abc import Awaitable, Callable
 from functools import singledispatch
@@ -22,8 +22,8 @@ MISPRINTS_SHOWN_MAX = 10
 
 @singledispatch
 async def carry_out(wish: goods.Form, _trade: SupplyChain) -> list[Submission]:
-    """Submit the calls of an act."""
-    raise TypeError(f"{type(wish).__name__} is only a part of an act")
+    """Submit the transactions of a supply chain operation."""
+    raise TypeError(f"{type(wish).__name__} is only a part of an operation")
 
 
 @carry_out.register
@@ -34,7 +34,9 @@ async def _commission(wish: goods.Commission, trade: SupplyChain) -> list[Submis
         return [await trade.desk.commission(*_counted_lot(wish), wish.expiry_s, placeholders(wish.quantity))]
     serials = [pack.serial for pack in _numbered(wish)]
     if any(map(is_placeholder, serials)):
-        raise TradeError("product.serials", "this form is reserved for packs without serial numbers", "serials")
+        raise TradeError(
+            "product.serials", "this serial number format is reserved for packs without serial numbers", "serials"
+        )
     return [await trade.desk.commission(gs1.gtin(wish.gtin), gs1.lot(wish.lot), wish.expiry_s, serials)]
 
 
@@ -65,7 +67,9 @@ async def _receive(wish: goods.Receive, trade: SupplyChain) -> list[Submission]:
     if not packs and not labels:
         return [await trade.desk.receive(shipment, accept=wish.accept)]
     if not wish.accept:
-        raise TradeError("request.invalid", "a shipment, or what is left of it, is sent back as a whole", "accept")
+        raise TradeError(
+            "request.invalid", "a shipment, or what is left of it, can only be sent back as a whole", "accept"
+        )
     return await trade.answers.receive(shipment, trade.answers.inside(shipment, packs, labels))
 
 
@@ -182,11 +186,11 @@ async def _recall(wish: goods.Recall, trade: SupplyChain) -> list[Submission]:
     )
 
 
-# --- The packs that an act names --------------------------------------------------------------------------------------
+# --- The packs that an operation names --------------------------------------------------------------------------------
 
 
 def _numbered(wish: goods.NumberedPacks) -> list[Pack]:
-    """Return the packs one by one, in the form in which they are compared."""
+    """Return the individual packs, normalised."""
     if not wish.serials:
         raise TradeError("request.invalid", "name the packs' serial numbers", "serials")
     gtin, lot = gs1.gtin(wish.gtin), None if wish.lot is None else gs1.lot(wish.lot)
@@ -194,7 +198,7 @@ def _numbered(wish: goods.NumberedPacks) -> list[Pack]:
 
 
 def _counted_lot(wish: goods.Packs) -> tuple[str, str]:
-    """Return GTIN and lot of a quantity, in the form in which they are compared."""
+    """Return GTIN and lot of a quantity, normalised."""
     if wish.serials or wish.lot is None:
         raise TradeError("request.invalid", "a quantity requires a lot, and no serial numbers", "quantity")
     return gs1.gtin(wish.gtin), gs1.lot(wish.lot)
@@ -223,14 +227,14 @@ def _labels(wish: goods.Goods) -> list[str]:
 
 
 def _lot_of_pack(wish: goods.Single) -> tuple[str, str]:
-    """Return GTIN and lot of a pack without a serial number, in the form in which they are compared."""
+    """Return GTIN and lot of a pack without a serial number, normalised."""
     if wish.lot is None:
         raise TradeError("request.invalid", "name the serial number, or at least the lot", "serial")
     return gs1.gtin(wish.gtin), gs1.lot(wish.lot)
 
 
 def _one_pack(wish: goods.Single, of_lot: Callable[[str, str], Pack] | None = None) -> Pack:
-    """Return the pack in the form in which packs are compared. ``of_lot`` finds one that has no serial number."""
+    """Return the normalised pack. ``of_lot`` finds one that has no serial number."""
     if wish.serial is not None:
         lot = None if wish.lot is None else gs1.lot(wish.lot)
         return Pack(gs1.gtin(wish.gtin), gs1.serial(wish.serial), lot, wish.expiry)
@@ -245,7 +249,7 @@ def _from_stock(wish: goods.Single, trade: SupplyChain) -> Pack:
 
 
 def _lot_name(wish: goods.Lot) -> tuple[str, str]:
-    """Return GTIN and lot number in the form in which they are compared."""
+    """Return the normalised GTIN and lot number."""
     return gs1.gtin(wish.gtin), gs1.lot(wish.lot)
 
 

@@ -1,7 +1,7 @@
-"""What the routes of node and gateway share: they raise errors, read parameters and bodies, and write answers.
+"""What the routes of node and gateway share: errors, parsing of parameters and bodies, and responses.
 
-The gateway imports this file, so it must not import ``services`` or any route. ``StatedRecord`` is here for the same
-reason: the gateway writes it and ``record`` reads it.
+The gateway imports this module, so it must not import ``services`` or any route. ``RecordUpload`` is here for the same
+reason: the gateway writes it and ``record_ingest`` reads it.
 """
 
 import logging
@@ -64,7 +64,7 @@ class ProblemError(Exception):
     """A refused request.
 
     ``code`` is stable, and ``detail`` gives the reason without any secret. ``field`` names the wrong argument, ``hint``
-    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are more members for programs.
+    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are additional JSON fields.
     """
 
     def __init__(
@@ -128,22 +128,22 @@ def hint_of(code: str) -> str:
 
 
 def not_found(what: str, code: str) -> ProblemError:
-    """Return the refusal for a thing that this node does not know."""
+    """Return the 404 error for an object that this node does not know."""
     return ProblemError(404, code, f"the ledger of this node has no {what} with this id", hint=hint_of(code))
 
 
-# --- Handlers that turn exceptions into answers -----------------------------------------------------------------------
+# --- Handlers that turn exceptions into responses ---------------------------------------------------------------------
 
 
 async def answer_problem(request: Request, problem: Exception) -> Response:
-    """Answer an error that a route raised."""
+    """Respond to an error that a route raised."""
     assert isinstance(problem, ProblemError)
     request.scope["problem"] = problem.code  # For the security log.
     return problem.response(request.url.path)
 
 
 async def answer_http_error(request: Request, error: Exception) -> Response:
-    """Answer routing errors: an unknown path, or a wrong method."""
+    """Respond to routing errors: an unknown path, or a wrong method."""
     assert isinstance(error, HTTPException)
     code = _STATUS_CODES.get(error.status_code, "http.refused")
     response = ProblemError(error.status_code, code, str(error.detail)).response(request.url.path)
@@ -152,7 +152,7 @@ async def answer_http_error(request: Request, error: Exception) -> Response:
 
 
 async def answer_invalid(request: Request, error: Exception) -> Response:
-    """Answer invalid arguments in the path or the query."""
+    """Respond to invalid arguments in the path or the query."""
     assert isinstance(error, RequestValidationError)
     first: dict[str, Any] = error.errors()[0]
     field = ".".join(str(part) for part in first["loc"][1:])
@@ -160,7 +160,7 @@ async def answer_invalid(request: Request, error: Exception) -> Response:
 
 
 async def answer_history_missing(request: Request, error: Exception) -> Response:
-    """Answer that the data may be in blocks that are not stored here, and name the lowest stored one."""
+    """Respond that the data may be in blocks that are not stored here, and name the lowest stored one."""
     assert isinstance(error, HistoryError)
     problem = ProblemError(503, error.code, str(error), retry_after_s=HISTORY_RETRY_AFTER_S)
     return problem.response(request.url.path)
@@ -169,7 +169,7 @@ async def answer_history_missing(request: Request, error: Exception) -> Response
 async def answer_disk_error(
     request: Request, error: Exception, on_damage: Callable[[DatabaseCorruptError], None]
 ) -> Response:
-    """Answer a failure or damage of stored data: with its code, and what is damaged."""
+    """Respond to a failure or damage of stored data: with its code, and what is damaged."""
     assert isinstance(error, DatabaseError | VaultError)
     log.error("%s %s: %s", request.method, request.url.path, error)
     if isinstance(error, DatabaseCorruptError):
@@ -183,7 +183,7 @@ async def answer_disk_error(
 
 
 async def answer_bug(request: Request, error: Exception) -> Response:
-    """Answer an internal error; only the log has the details."""
+    """Respond to an internal error; only the log has the details."""
     log.error("%s %s failed", request.method, request.url.path, exc_info=error)
     problem = ProblemError(500, "node.failed", "internal error in the node; see its log")
     return problem.response(request.url.path)
@@ -200,7 +200,7 @@ PatientDid = Annotated[str, Query(alias="patient", max_length=64, description="t
 
 
 def hex_id(text: str, field: str) -> bytes:
-    """Read 32 bytes written in hexadecimal."""
+    """Parse 32 bytes written in hexadecimal."""
     try:
         raw = bytes.fromhex(text)
     except ValueError:
@@ -211,7 +211,7 @@ def hex_id(text: str, field: str) -> bytes:
 
 
 def typed(thing: IdKind, text: str, field: str) -> bytes:
-    """Read a whole typed identifier, such as ``r-…``."""
+    """Parse a complete typed identifier, such as ``r-…``."""
     try:
         return thing.parse(text)
     except DecodeError as error:
@@ -219,7 +219,7 @@ def typed(thing: IdKind, text: str, field: str) -> bytes:
 
 
 def person(text: str, field: str) -> bytes:
-    """Read a DID."""
+    """Parse a DID from a request. If it is invalid, the 400 error names ``field``."""
     try:
         return parse_did(text)
     except DidError as error:
@@ -227,10 +227,10 @@ def person(text: str, field: str) -> bytes:
 
 
 def decode_json(body: bytes, form: type[T]) -> T:
-    """Read JSON of a given form.
+    """Decode JSON as the type ``form``.
 
     Raises:
-        ProblemError: it has another form.
+        ProblemError: it does not match the type.
     """
     try:
         return msgspec.json.decode(body, type=form)
@@ -239,12 +239,12 @@ def decode_json(body: bytes, form: type[T]) -> T:
 
 
 async def read_body(request: Request, form: type[T]) -> T:
-    """Read a request's JSON object of a given form; a missing body is an empty object."""
+    """Read a request's JSON object as the type ``form``; a missing body is an empty object."""
     return decode_json(await request.body() or b"{}", form)
 
 
 # --- The body that the gateway writes and the node reads --------------------------------------------------------------
-# It belongs to the routes in ``record``, but the gateway cannot import them without loading the parts of a node.
+# It belongs to ``record_ingest``, but the gateway cannot import that without loading a node's components.
 
 STATED_BYTES_MAX = 16 << 20
 
@@ -252,7 +252,7 @@ _Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
 
 
 def patient_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
-    """Name a patient together with what a sender remembers: the id of the Patient, and all numbers."""
+    """Return a patient's DID with a digest of what a sender has cached: the Patient's id, and all MRNs."""
     return f"{did}/{sha256(msgspec.json.encode([patient_id, *sorted(numbers)])).hexdigest()}"
 
 
@@ -261,12 +261,12 @@ BY_CONTENT = "auto"
 
 
 class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One content, and its sender's statements about it. ``POST /v1/records`` explains them.
+    """One record's content, and its sender's metadata. ``POST /v1/records`` explains them.
 
     Attributes:
         name: the name that later contents in the list use for it. The node replaces it by the record's id, and does not
             store it. ``source``, in contrast, may be an identifier that several records share.
-        pairing: the answer of ``POST /v1/record-pairings`` for it, if its file takes several requests.
+        pairing: the result of ``POST /v1/record-pairings`` for it, if its file takes several requests.
         links: the records of earlier requests, by the names that its references use for them.
     """
 
@@ -291,19 +291,19 @@ class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 StatedRecords = Annotated[list[StatedRecord], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
 
 
-# --- Answers ----------------------------------------------------------------------------------------------------------
-# A route's return annotation describes its answer in ``/openapi.json``: a struct of ``caretrace.answers``, a ``Reply``
+# --- Responses --------------------------------------------------------------------------------------------------------
+# A route's return annotation describes its result in ``/openapi.json``: a struct of ``caretrace.answers``, a ``Reply``
 # with one, or ``Annotated[Response, Content(...)]``.
 
 
 class Reply(Response, Generic[T]):
-    """A JSON answer, for a route that chooses its status or sets headers. Other routes return the struct itself."""
+    """A JSON response, for a route that chooses its status or sets headers. Other routes return the struct itself."""
 
     media_type = JSON_TYPE
 
 
 def reply(value: T, status: int = 200) -> Reply[T]:
-    """Answer with JSON."""
+    """Return a JSON response."""
     return Reply(msgspec.json.encode(value), status)
 
 
@@ -341,7 +341,7 @@ Refusal = Annotated[Response, "a problem with headers of its own"]
 
 
 def found(shown: T | None, what: str, code: str) -> T:
-    """Return an answer, or refuse with 404 if there is none."""
+    """Return ``shown``, or refuse with 404 if there is none."""
     if shown is None:
         raise not_found(what, code)
     return shown
@@ -350,9 +350,9 @@ def found(shown: T | None, what: str, code: str) -> T:
 # --- Pages ------------------------------------------------------------------------------------------------------------
 # Lists in pages, the newest entry first: ``next`` of one page is ``before`` of the following one.
 
-Before = Annotated[str, Query(max_length=64, description="the value next of the previous page")]
+Before = Annotated[str, Query(max_length=64, description="`next` from the previous page")]
 Limit = Annotated[int, Query(ge=1, le=LIST_LENGTH_MAX, description="how many at most")]
-BeforeNumber = Annotated[int, Query(ge=1, le=1 << 63, description="the next of the page before")]
+BeforeNumber = Annotated[int, Query(ge=1, le=1 << 63, description="`next` from the previous page")]
 ShortLimit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="how many at most")]
 
 
@@ -361,13 +361,13 @@ def next_after(found: Sequence[T], limit: int, name: Callable[[T], str]) -> str 
     return name(found[limit - 1]) if len(found) > limit else None
 
 
-# --- Long answers -----------------------------------------------------------------------------------------------------
+# --- Streamed responses -----------------------------------------------------------------------------------------------
 
 Write = Callable[[bytes], Awaitable[None]]
 
 
 class CutShortError(Exception):
-    """The rest of an answer is not available. The connection is closed, so that nobody takes the beginning for all."""
+    """The rest of a response is unavailable. The connection is closed, so that the client notices the truncation."""
 
 
 class StreamedResponse(Response):

@@ -1,10 +1,10 @@
-"""Declares routes: who may call each one, what it reveals, and how large its body may be. ``gate`` enforces that.
+"""Declares routes: who may call each, what it reveals, and how large its body may be. ``middleware`` enforces that.
 
-    @route("GET /v1/cases/{case}", reveals=Reveals.TRAIL, people=rights.case_parties, offices=[OFFICER])
+    @route("GET /v1/cases/{case}", reveals=Reveals.TRAIL, people=authorization.parties_of_emergency, offices=[OFFICER])
     async def case(self, case: TypedId) -> Emergency:
 
-The return annotation is the answer in ``/openapi.json``.
-The gateway imports this file, so it must not load the parts of a node.
+The return annotation is the response in ``/openapi.json``.
+The gateway imports this file, so it must not load a node's components.
 """
 
 import re
@@ -33,7 +33,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 DESK, OFFICER = "desk", "officer"
 OFFICE_HEADER = "caretrace-office"
-"""Names the office in which a person sends a request. Each route declares the offices that may use it."""
+"""Names the staff role ("office") in which a person sends a request. Each route declares the roles that may use it."""
 ONE_RECORD = None
 """As the limit of a body: the size of a record that the node's settings allow."""
 
@@ -43,13 +43,13 @@ class DeclarationError(Exception):
 
 
 class Reveals(Enum):
-    """The most that a route's answer tells. For data about patients, ``noted_as`` is its name in their list."""
+    """The most that a route's response reveals. ``noted_as`` names patient data in the patient's access history."""
 
     NOTHING = "only whether the request was carried out", ""
     NETWORK = "the node, the network, its members and studies", ""
     STAFF = "practitioners and other staff", ""
     GOODS = "medicines and devices, and the DIDs of patients who got them", ""
-    IDENTITY = "patients' hospital numbers, names, birth dates or addresses", "name and number"
+    IDENTITY = "patients' MRNs, names, birth dates or addresses", "name and number"
     REGISTRATION = "a person's keys, hospital, delegates or e-mail address", "registration"
     TRANSACTIONS = "transactions and entries of the ledger, about anybody", "transaction"
     CONSENTS = "a patient's consents, exclusions, care teams or treatments", "consents"
@@ -59,7 +59,7 @@ class Reveals(Enum):
     CONTENT = "the content of records, or their keys", "records"
 
     def __init__(self, words: str, noted_as: str) -> None:
-        """Take the words for the docs, and those for a patient's list."""
+        """Take the description for the docs, and the label for a patient's access history."""
         self.words = words
         self.noted_as = noted_as
 
@@ -80,15 +80,15 @@ class Body:
     other_types: tuple[str, ...] = ()
 
     def up_to(self, bytes_max: int | None) -> Self:
-        """Return the same with another limit."""
+        """Return a copy with another limit."""
         return replace(self, bytes_max=bytes_max)
 
     def also(self, *media_types: str) -> Self:
-        """Return the same with further media types."""
+        """Return a copy with further media types."""
         return replace(self, other_types=media_types)
 
     def of(self, form: Any) -> Self:
-        """Return the same with a form. A body without a media type becomes JSON."""
+        """Return a copy with a type or schema. A body without a media type becomes JSON."""
         return replace(self, media_type=self.media_type or JSON_TYPE, form=form)
 
 
@@ -110,7 +110,7 @@ class Scopes:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """How a route limits a member's staff and programs to what concerns that member. See the values below."""
+    """How a route limits a member's staff and service clients to what concerns that member. See the values below."""
 
     kind: Literal["concerned", "own files", "whole ledger", "filtered"]
     subject: tuple[str, ...] = ()
@@ -118,15 +118,15 @@ class View:
 
 
 CONCERNED = View("concerned")
-"""The gate refuses the request unless each person and thing in its parameters concerns the member."""
+"""The middleware refuses the request unless each person and object in its parameters concerns the member."""
 OWN_FILES = View("own files")
-"""The answer comes from the member's own files, so it may be about a patient of any hospital."""
+"""The response comes from the member's own data, so it may be about a patient of any hospital."""
 WHOLE_LEDGER = View("whole ledger")
-"""The answer can be about anybody, so the gate refuses staff and programs."""
+"""The response can be about anybody, so the middleware refuses staff and service clients."""
 
 
 def filtered(*subject: str, is_own_by_default: bool = False) -> View:
-    """The route leaves out what ``rights.viewer_of`` may not see, unless the parameters ``subject`` name their own."""
+    """The route omits what ``authorization.viewer_of`` may not see, unless the ``subject`` parameters are its own."""
     return View("filtered", subject, is_own_by_default)
 
 
@@ -139,14 +139,14 @@ class Route:
         people: the rule for patients and practitioners, who sign their requests.
         with_login: whose tokens let practitioners use ``people`` without a signature: those of any app, or only those
             of the pages for staff. A GET is open to any app.
-        staff: the scopes with which staff who have logged in, and have a role, get the member's answer.
-        programs: the same for the hospital's programs.
-        offices: the offices whose holders get the member's answer. The gate notes their looks at patients.
+        staff: the scopes with which staff who have logged in, and have a role, get the member's view.
+        programs: the same for the hospital's service clients.
+        offices: the staff roles that get the member's view. The middleware logs their accesses to patients.
         tokens: any valid token opens it, also one without a role.
         certified: the gateway may send it without a token, for a sender whose certificate it has checked.
         fresh: what the route does, if that needs a login within the last minutes.
-        view: how the member's answer is limited.
-        status: the status of success. ``other_statuses`` come with the same kind of answer.
+        view: how the member's view is limited.
+        status: the status of success. ``other_statuses`` come with the same kind of response.
         openapi: more for ``/openapi.json``.
     """
 
@@ -168,7 +168,7 @@ class Route:
     openapi: Mapping[str, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Refuse a declaration that would let a record out without a line in its patient's trail."""
+        """Refuse a declaration that would release a record without an entry in its patient's trail."""
         if self.reveals is Reveals.CONTENT and (self.anybody or self.programs or self.offices or self.certified):
             raise DeclarationError(f"{self.name}: only people may get the content of records")
 
@@ -183,7 +183,7 @@ class Route:
         return self.name.partition(" ")[2]
 
     def __call__(self, handler: F) -> F:
-        """Declare that a method answers this route. A method may answer several."""
+        """Declare that a method handles this route. A method may handle several."""
         vars(handler).setdefault("routes", []).insert(0, self)
         return handler
 
@@ -199,10 +199,10 @@ def routes_of(part: object) -> Iterator[tuple[Route, Callable[..., Any]]]:
 
 
 def add_routes(app: FastAPI, part: object, dependencies: Sequence[Depends] = ()) -> list[Route]:
-    """Add a part's routes to an app, and return them.
+    """Add an object's routes to an app, and return them.
 
     Raises:
-        DeclarationError: the part declares none, or has a router of its own.
+        DeclarationError: the object declares none, or has a router of its own.
     """
     declared = list(routes_of(part))
     if not declared or hasattr(part, "router"):
@@ -258,7 +258,7 @@ def _answering(handler: Callable[..., Any], status: int) -> Callable[..., Any]:
 
 
 class DescribedApp(FastAPI):
-    """An app whose ``/openapi.json`` has the answers and bodies that its routes declare."""
+    """An app whose ``/openapi.json`` has the responses and bodies that its routes declare."""
 
     login: Literal["", "signature", "token"] = ""
     """The security scheme of its callers; none for the operator."""

@@ -1,4 +1,4 @@
-"""What the routes about products share: they read barcodes, judge packs, and turn refusals into HTTP errors."""
+"""What the routes about products share: they read barcodes, verify packs, and turn refusals into HTTP errors."""
 
 from collections.abc import AsyncIterator, Awaitable
 from functools import cache, partial
@@ -43,7 +43,7 @@ Scanned = Annotated[str, Query(max_length=CARRIER_LENGTH_MAX)]
 
 
 async def trying(work: Awaitable[T]) -> T:
-    """Wait for a product act, and turn this node's own refusals into HTTP errors."""
+    """Wait for a product operation, and turn this node's own refusals into HTTP errors."""
     try:
         return await work
     except gs1.Gs1Error as error:
@@ -57,7 +57,7 @@ class Verdicts:
     """Adds this node's clock and connection to what the ledger knows of a pack."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
 
     async def facts(self, pack: Pack, *, is_guessed: bool = False, in_hand: bool = True) -> Facts:
@@ -71,7 +71,7 @@ class Verdicts:
         return await self._services.trade.verification.facts(pack, asked)
 
     def question(self, *, is_guessed: bool = False, in_hand: bool = True) -> Facts:
-        """Return the facts about the question and this node alone."""
+        """Return the facts about the request and this node, without any about the pack."""
         return Facts(
             reading="guessed" if is_guessed else "exact",
             in_hand=in_hand,
@@ -101,7 +101,7 @@ class Barcodes:
         """Return the elements of a pack's barcode, and what is set wrong at the scanner if they had to be guessed.
 
         Raises:
-            ProblemError: no reading is certain, or it is no barcode of a pack.
+            ProblemError: no reading is certain, or it is not the barcode of a pack.
             TradeError: the serial numbers of this product are not all here yet.
         """
         exact = exact_readings(text)

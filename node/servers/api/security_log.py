@@ -34,20 +34,20 @@ CHANGING_CALLS = {
     "consent.revoke": "end-guardians-rule",
     "consent.end_exclusion": "end-guardians-rule",
 }
-"""What changes who controls a file, by the route or by the call that the member signs. Its route sets ``change``."""
+"""The routes and sponsored transactions that change who controls a chart. The sponsoring route sets ``change``."""
 
 PER_CALLER_MAX = 120
 PER_EVENT_MAX = 1200
-"""The most lines of one kind of event in a minute: for one caller, and for all."""
+"""The most entries of one kind of event in a minute: for one caller, and for all."""
 TEXT_CHARS_MAX = 128
 _MINUTE_MS = 60_000
 
 
 class SecurityLog:
-    """The events at one entrance of a program. A flood of one kind, or of one caller, does not hide the others."""
+    """Logs one listener's security events. A flood of one kind, or of one caller, does not hide the others."""
 
     def __init__(self, entrance: str, wall_ms: Callable[[], int]) -> None:
-        """Name ``entrance`` in each event."""
+        """Name the listener in each event, in the field ``entrance``."""
         self._entrance = entrance
         self._wall_ms = wall_ms
         self._minute = 0

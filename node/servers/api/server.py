@@ -1,10 +1,10 @@
-"""Serves an ASGI app on listening sockets, and turns away the requests that the node cannot take.
+"""Serves an ASGI app on listening sockets, and rejects the requests that the node cannot take.
 
 hypercorn 0.18 handles HTTP, in the node's nursery and with our own accept loop. Three things are different from its
 own worker: a client that stops reading does not delay the shutdown, the number of connections is limited, and an
 address in use gives one clear error.
 
-A request is turned away if it exceeds ``Limits``, or if the node is out of service.
+A request is rejected if it exceeds ``Limits``, or if the node is out of service.
 """
 
 import errno
@@ -120,7 +120,7 @@ class _Connection(TCPServer):
         try:
             await super().run()
         except trio.ClosedResourceError:
-            pass  # Its place was needed during the TLS handshake.
+            pass  # Its slot was needed during the TLS handshake.
         finally:
             # Also after a cancellation, no socket stays open.
             await trio.aclose_forcefully(self.stream)
@@ -130,7 +130,7 @@ class _Connection(TCPServer):
     @override
     async def _read_data(self) -> None:
         await super()._read_data()
-        # The client has left. hypercorn would keep its place until the idle timeout, so a program that opens a
+        # The client has left. hypercorn would keep its slot until the idle timeout, so a client that opens a
         # connection for each request would soon be refused.
         self._has_left = True
         await self.idle_task.stop()
@@ -244,7 +244,7 @@ def _longest_idle(connections: Iterable[_Connection]) -> _Connection | None:
 
 
 async def _turn_away(stream: trio.abc.Stream) -> None:
-    """Answer 429 and give the client time to read it: closing with unread data would reset the connection."""
+    """Send 429 and give the client time to read it: closing with unread data would reset the connection."""
     answer = ProblemError(429, "http.busy", "all connections are in use", retry_after_s=RETRY_AFTER_S).response()
     lines = [name + b": " + value for name, value in answer.raw_headers]
     head = [b"HTTP/1.1 429 Too Many Requests", b"connection: close", *lines]
@@ -264,7 +264,7 @@ def address_of(listener: socket.socket) -> tuple[str, int]:
 
 
 # --- Limits on simultaneous requests, and on their headers -----------------------------------------------------------
-# Attack: a client sends without end, or keeps many requests open, so that the node has no memory or time for agreement,
+# Attack: a client sends without end, or keeps many requests open, so that the node has no memory or time for consensus,
 # which runs on the same loop.
 
 HEADERS_MAX = 64
@@ -272,7 +272,7 @@ LINGER_S = 2.0
 
 
 class Limits:
-    """ASGI middleware that refuses requests above a limit with 429 or 431. The gate limits their bodies."""
+    """ASGI middleware that refuses requests above a limit with 429 or 431. ``middleware`` limits bodies."""
 
     def __init__(self, app: ASGIApp, *, requests_max: int) -> None:
         """Accept ``requests_max`` requests at once."""
@@ -301,13 +301,13 @@ class Limits:
                 431, "http.headers_too_many", f"too many header fields: the node accepts at most {HEADERS_MAX}"
             )
         if len(self._under_way) >= self._requests_max:
-            detail = f"the node already answers {len(self._under_way)} requests"
+            detail = f"the node is already handling {len(self._under_way)} requests"
             return ProblemError(429, "http.busy", detail, retry_after_s=RETRY_AFTER_S)
         return None
 
 
 class _Exchange:
-    """One request and its answer. It discards the rest of the body if the answer does not need it."""
+    """One request and its response. It discards the rest of the body if the response does not need it."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send, answered: Callable[["_Exchange"], None]) -> None:
         self._answered = answered
@@ -331,10 +331,10 @@ class _Exchange:
         if not is_last or not self._unread:
             await self._send(message)
             return
-        # The client is still sending. It gets the whole answer and some time to read it, because closing at once would
-        # reset the connection. Further data is discarded, or hypercorn's queue would block forever.
+        # The client is still sending. It gets the whole response and some time to read it, because closing at once
+        # would reset the connection. Further data is discarded, or hypercorn's queue would block forever.
         await self._send({**message, "more_body": True})
-        # Attack: unsigned requests are refused, but occupy all places because their bodies never arrive.
+        # Attack: unsigned requests are refused, but occupy all slots because their bodies never arrive.
         self._answered(self)
         with trio.move_on_after(LINGER_S):
             await self._drop_rest()
@@ -357,7 +357,7 @@ class _Exchange:
 CATCHING_UP = "node.catching_up"
 KEYS_REPLACED = "node.keys_replaced"
 BACK_IN_SERVICE_S = 5
-# Operators need these paths during that time, and their answers do not depend on the newest state.
+# Operators need these paths during that time, and their responses do not depend on the newest state.
 _ABOUT_THE_NETWORK = (
     "/livez",
     "/readyz",

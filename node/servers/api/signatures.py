@@ -1,6 +1,6 @@
 """Identifies patients and practitioners who call over the network. They sign each request with their current key.
 
-The signature (RFC 9421) covers the method, the whole address, and the digest of the body (RFC 9530). So there are no
+The signature (RFC 9421) covers the method, the whole URL, and the digest of the body (RFC 9530). So there are no
 passwords, tokens or sessions that somebody could steal. When a key is replaced on the ledger, this node accepts only
 the new one.
 """
@@ -45,7 +45,7 @@ _HOW = "docs/http.md says how a request is signed"
 
 
 class Places:
-    """Limits how many requests of one person are answered at once."""
+    """Limits the concurrent requests of each person."""
 
     def __init__(self) -> None:
         """Start without requests."""
@@ -61,7 +61,7 @@ class Places:
             ProblemError: too many requests of this person are being answered.
         """
         if self._busy[did] >= REQUESTS_EACH_MAX:
-            detail = f"{REQUESTS_EACH_MAX} requests of yours are being answered already"
+            detail = f"you already have {REQUESTS_EACH_MAX} requests in progress"
             raise ProblemError(429, "http.busy", detail, retry_after_s=RETRY_AFTER_S)
         self._busy[did] += 1
         try:
@@ -154,17 +154,17 @@ class Signatures:
         return SignedRequest(asked, result)
 
     def require_valid(self, signed: SignedRequest, caller: Caller) -> None:
-        """Check that the caller's enrolment holds, and that the request is not repeated.
+        """Check that the caller's enrolment is valid, and that the request is not a replay.
 
         Attack: somebody fills the memory with nonces, signed with new keys. So this comes after ``caller``.
         """
         person, result = caller.person, signed.result
         if isinstance(person, Practitioner) and (code := validity(person, self._wall_ms() // 1000, self._state())):
-            raise ProblemError(403, code, "the enrolment does not hold at this time", hint=hint_of(code))
+            raise ProblemError(403, code, "your enrolment is not valid at this time", hint=hint_of(code))
         if not result.nonce:
             raise SignatureProblemError("signature.invalid", "the request has no nonce", hint=_HOW)
         if int(result.parameters["created"]) < self._since_s:
-            detail = "it was signed before this node began, by the clocks of both"
+            detail = "the signature's timestamp is from before this node started"
             raise SignatureProblemError("signature.invalid", detail, hint="sign it again")
         now_ms, name = self._wall_ms(), (str(result.parameters["keyid"]), result.nonce)
         while self._seen and next(iter(self._seen.values())) < now_ms - _REMEMBERED_MS:
@@ -181,7 +181,7 @@ class Signatures:
             raise self._invalid(error) from None
 
     def _invalid(self, error: Exception) -> ProblemError:
-        detail = f"{str(error)[:200] or 'it does not verify'}; here this node is called {self._url}"
+        detail = f"{str(error)[:200] or 'the signature is invalid'}; this node expects requests signed for {self._url}"
         return SignatureProblemError("signature.invalid", detail, hint=_HOW)
 
     def caller(self, signed: SignedRequest) -> Caller:
@@ -192,5 +192,5 @@ class Signatures:
             detail = "nobody is registered under this key" if spoken is None else "this key has been replaced"
             raise SignatureProblemError("signature.unknown_key", detail)
         if is_unclaimed(self._state(), spoken[0]):
-            raise ProblemError(403, "identity.unclaimed", "nobody signs as a patient who has not claimed their file")
+            raise ProblemError(403, "identity.unclaimed", "the key of an unclaimed chart cannot sign requests")
         return Caller(*spoken)

@@ -1,6 +1,6 @@
-"""Puts the looks of the desk and of privacy officers into the lists of the patients whom they see.
+"""Logs the accesses of registration desk staff and privacy officers in each patient's access history.
 
-The patients are taken from the request and from the answer itself, so a route cannot forget one.
+The patients are taken from the request and from the response itself, so a route cannot forget one.
 """
 
 import re
@@ -23,20 +23,20 @@ from node.ledger.contracts.signers import load_speaker
 from node.servers.api.routes import OFFICER, Reveals, Route
 
 SAME_LOOK_MS = 10 * 60_000
-"""Pages repeat their requests. The same look is noted once in this time."""
+"""Pages repeat their requests. The same access is logged once in this time."""
 _DID = re.compile(r"did:key:z[1-9A-HJ-NP-Za-km-z]+")
 _NUMBER_FIELDS = ("number", "numbers", "found")
 
 
 class OfficeHolder(NamedTuple):
-    """Somebody who works in an office. On the operator's socket, they only state their name."""
+    """A user with a staff role. On the operator's socket, they only state their name."""
 
     office: str
     person: Officer
 
 
 def officer_of(request: Request, by: str) -> Officer:
-    """Return who asks. On the operator's socket that is ``by``, whose looks the gate then notes like an officer's."""
+    """Return the calling officer. On the operator's socket that is ``by``, whose accesses are then logged too."""
     name = clean(by) or "operator"
     stated = OfficeHolder(OFFICER, Officer(name, name, logged_in=False))
     request.scope.setdefault("who", {"user": name})
@@ -45,20 +45,20 @@ def officer_of(request: Request, by: str) -> Officer:
 
 
 class OfficeLooks:
-    """Writes a line of the hospital's own log for each patient in an answer to an office."""
+    """Writes an access log entry for each patient in a response to a user with a staff role."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._reviews = Reviews(services.own_log, services.custodian, services.ledger, services.wall_ms)
         self._period = 0
         self._noted = set[tuple[object, ...]]()
 
     async def note(self, holder: OfficeHolder, route: Route, parameters: Mapping[str, str], answer: bytes) -> None:
-        """Store the lines. They are on the disk when this returns.
+        """Store the entries. They are on disk when this returns.
 
         Raises:
-            VaultError: they cannot be stored. Then the answer must not leave.
+            VaultError: they cannot be stored. The response must then not be sent.
         """
         now_ms = self._services.wall_ms()
         if self._period != now_ms // SAME_LOOK_MS:
@@ -75,7 +75,7 @@ class OfficeLooks:
             chosen = shown
         whats = {each: route.reveals.noted_as if each in chosen else LIST for each in shown}
         new = {each: what for each, what in whats.items() if (holder, each, what) not in noted}
-        # The officer's own routes write fuller notes. For the others, this one shows the look to other officers.
+        # The officer's own routes log more detail. For other routes, this entry shows the access to other officers.
         look = holder, route, frozenset(chosen)
         if holder.office == OFFICER and not route.path.startswith(OFFICERS_PATH) and look not in noted:
             note = Note(person, patients=tuple(log.numbers_in_log(sorted(chosen))))
@@ -85,7 +85,7 @@ class OfficeLooks:
         noted.update((look, *((holder, *each) for each in new.items())))
 
     def _patients(self, value: object) -> set[str]:
-        """Return the patients whom some JSON names: by their DID if they have one, else by their hospital number."""
+        """Return the patients whom some JSON names: by their DID if they have one, else by their MRN."""
         found, state = set[str](), self._services.ledger.state
         for text in set(_ids_in(value)):
             if "|" in text:
@@ -101,12 +101,12 @@ class OfficeLooks:
 
 
 def _decoded(answer: bytes) -> object:
-    """Return the JSON of an answer. A receipt is not JSON: its caller has seen the transaction's id before."""
+    """Return the JSON of a response. A receipt is not JSON: its caller has seen the transaction's id before."""
     return msgspec.json.decode(answer) if answer[:1] in (b"{", b"[") else None
 
 
 def _ids_in(value: object, field: str = "") -> Iterator[str]:
-    """Yield the DIDs in some JSON, and the hospital numbers in the fields for them."""
+    """Yield the DIDs in some JSON, and the MRNs in the fields for them."""
     if isinstance(value, dict):
         for name, each in value.items():
             yield from _DID.findall(name)

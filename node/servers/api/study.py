@@ -95,7 +95,7 @@ class Studies:
     """The routes about research. None of them writes to the ledger."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._matching = services.matching
@@ -111,7 +111,7 @@ class Studies:
     @route(operations.STUDIES.name, reveals=Reveals.NETWORK, people=authorization.anyone)
     async def studies(
         self,
-        before: Annotated[str, Query(max_length=64, description="a study; those stated before it follow")] = "",
+        before: Annotated[str, Query(max_length=64, description="list the studies older than this one")] = "",
         limit: ShortLimit = PAGE_LENGTH_MAX,
     ) -> StudyPage:
         """Studies, the newest first, a page at a time. Small numbers of participants are not shown."""
@@ -168,7 +168,7 @@ class Studies:
 
     @route(operations.RESEARCH.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
     async def research(self, request: Request, did: PathDid) -> PatientResearch:
-        """A patient's research rule, and their open studies. Only the patient's hospital opens a sealed rule."""
+        """A patient's research rule, and their open studies. Only the patient's hospital decrypts a sealed rule."""
         state, patient = self._ledger.state, person(did, "did")
         refuse_excluded(request, self._services, patient)
         file = load_file(state, patient, self._time_s)
@@ -189,7 +189,7 @@ class Studies:
         did: PathDid,
         study: Annotated[str, Query(max_length=64, description="a study that is not open")] = "",
     ) -> PackedResearchFile:
-        """A patient's sealed rule and withdrawals with the open studies, as MessagePack, for a wallet to open."""
+        """A patient's sealed rule and withdrawals with the open studies, as MessagePack, for a wallet to decrypt."""
         patient = person(did, "did")
         refuse_excluded(request, self._services, patient)
         file = load_file(self._ledger.state, patient, self._time_s, self._known(study) if study else None)
@@ -199,33 +199,33 @@ class Studies:
 
     @route(operations.SECRETS.name, reveals=Reveals.RESEARCH, people=authorization.patient_in_path)
     async def secrets(self, request: Request, did: PathDid, reader: PathDid) -> ChoiceSecrets:
-        """The secrets of a patient's choices, which their hospital seals to the patient or to a delegate."""
+        """The secrets of a patient's choices, which their hospital wraps for the patient or a delegate."""
         state, patient = self._ledger.state, person(did, "did")
         if not isinstance(PEOPLE.get(state, patient), Patient):
             raise not_found("patient", "identity.not_patient")
         refuse_excluded(request, self._services, patient)
         secrets = await self._matching.secrets(patient, person(reader, "reader"))
         if secrets is None:
-            raise _refused(503, "research.unreachable", f"no answer from {hospital_of(state, patient)}")
+            raise _refused(503, "research.unreachable", f"no response from {hospital_of(state, patient)}")
         return ChoiceSecrets(
             secrets=[ChoiceSecret(commitment=each.commitment.hex(), sealed=each.sealed.hex()) for each in secrets]
         )
 
     @route(operations.TICKET.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
     async def ticket(self, study: TypedId, did: PathDid) -> StudyTicket:
-        """Whether a patient with a sealed rule takes part: the answer of their hospital, sealed to the researcher."""
+        """Whether a patient with a sealed rule takes part: their hospital's response, encrypted for the researcher."""
         state, patient = self._ledger.state, person(did, "did")
         raw, entry = self._entry(study)
         sealed = None
         if is_open(entry, self._time_s) and needs_ticket(state, raw, entry, patient):
             sealed = await self._matching.ticket(raw, patient)
             if sealed is None:
-                raise _refused(503, "research.unreachable", f"no answer from {hospital_of(state, patient)}")
+                raise _refused(503, "research.unreachable", f"no response from {hospital_of(state, patient)}")
         return StudyTicket(is_named=is_named(state, raw, patient), sealed=None if sealed is None else sealed.hex())
 
     @route(operations.COHORT.name, reveals=Reveals.RESEARCH, people=authorization.researcher_of_study)
     async def cohort(self, study: TypedId) -> SealedCohort:
-        """The participants with sealed rules, sealed to the researcher. Hospitals answer only after `study.pull`."""
+        """The participants with sealed rules, encrypted for the researcher. This requires `study.pull`."""
         lists = await self._lists(*self._entry(study))
         return SealedCohort(sealed=[each.hex() for each in lists.sealed], missing=lists.missing)
 
@@ -235,11 +235,11 @@ class Studies:
             return Lists([], 0, [])
         if (leader := present_name(entry.member, self._ledger.state)) != self._member:
             detail = f"hospitals list their participants only for the node of {leader}"
-            raise ProblemError(403, "access.other_member", detail, hint=f"--node with the node of {leader}")
+            raise ProblemError(403, "access.other_member", detail, hint=f"use --node with the node of {leader}")
         lists = await self._matching.lists(raw)
         if entry.participants + lists.at_least < self._count_min:
             if lists.missing:
-                raise _refused(503, "research.unreachable", f"no answer from {', '.join(lists.missing)}")
+                raise _refused(503, "research.unreachable", f"no response from {', '.join(lists.missing)}")
             raise _refused(403, "study.too_few", REFUSALS["study.too_few"].text({"least": self._count_min}))
         return lists
 
@@ -260,7 +260,7 @@ class Studies:
         body=JSON.of(ExportStep),
     )
     async def export_step(self, study: TypedId, request: Request) -> SealedExportStep:
-        """Ask a `member` for one `step` of an export. Its answer is signed, and sealed to the researcher."""
+        """Ask a `member` for one `step` of an export. Its response is signed, and encrypted for the researcher."""
         asked, height = decode_json(await request.body(), ExportStep), self._ledger.head.header.height
         place = (bytes.fromhex(asked.nonce), asked.start, asked.after or "")
         try:
@@ -275,7 +275,7 @@ class Studies:
     async def results(
         self, study: TypedId, before: Annotated[int | None, Query(ge=0, description="`next` of the last page")] = None
     ) -> StudyResultPage:
-        """Results for participants whom the ledger does not name, the newest first. Each opens for one of them."""
+        """Results for participants whom the ledger does not name, the newest first. Each is encrypted for one."""
         return list_sealed_results(self._ledger.state, self._known(study), before)
 
     def _entry(self, study: str) -> tuple[bytes, StudyEntry]:
@@ -300,7 +300,7 @@ def _refused(status: int, code: str, detail: str) -> ProblemError:
 def check_with_sealed_rule(
     services: Services, study_id: bytes, patient: bytes | None, check: Callable[[StateReader], ReadCheck]
 ) -> ReadCheck:
-    """Check a read for a study. If a sealed rule decides, add the answer for the case that the patient takes part."""
+    """Check a read for a study. If a sealed rule decides, add the result for the case that the patient takes part."""
     state = services.ledger.state
     study = STUDIES.get(state, study_id)
     if patient is None or study is None or not needs_ticket(state, study_id, study, patient):

@@ -1,4 +1,4 @@
-"""The routes that show the trail of a person, a thing, a member or the whole network, page by page."""
+"""The routes that show the audit trail of a person, an object, a member or the whole network, page by page."""
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -45,7 +45,7 @@ from node.servers.api.routes import (
 from storage.ledger import Ledger, TrailPages
 
 # --- Reading a trail --------------------------------------------------------------------------------------------------
-# A trail is read in turns, so that a long one does not delay other work.
+# A trail is read in batches, so that a long one does not delay other work.
 
 N = TypeVar("N", bound=ActorNames)
 
@@ -54,8 +54,8 @@ PAGE_LENGTH_MAX = 1000
 
 From = Annotated[str, Query(alias="from", max_length=40, description="RFC 3339")]
 To = Annotated[str, Query(alias="to", max_length=40, description="RFC 3339")]
-After = Annotated[int, Query(ge=0, le=1 << 62, description="the next of the page before")]
-Limit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="a page ends with the block that has this line")]
+After = Annotated[int, Query(ge=0, le=1 << 62, description="`next` from the previous page")]
+Limit = Annotated[int, Query(ge=1, le=PAGE_LENGTH_MAX, description="a page ends with the block that has this entry")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Period:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A page of a trail: about ``limit`` lines in a period, above the height ``after``."""
+    """A page of a trail: about ``limit`` entries in a period, above the height ``after``."""
 
     period: Period
     after: int
@@ -88,15 +88,15 @@ AskedPart = Annotated[Part, Depends(_part)]
 
 
 async def take_turns(number: int) -> None:
-    """Let other tasks run now and then, by the number of a line: agreement runs on the same loop."""
+    """Yield to other tasks every few entries, by the entry's index: consensus runs on the same loop."""
     if number % LINES_PER_TURN == 0:
         await trio.lowlevel.checkpoint()
 
 
 async def _page_of(ledger: Ledger, lines: Iterable[tuple[int, TrailLine | None]], limit: int) -> TrailPage:
-    """Return the answer for one page; lines come with their heights, and lines that are None are only counted.
+    """Return one page. Entries come with their heights, and entries that are None are only counted.
 
-    Hidden lines (``HIDDEN``) are not even counted, so that the pages do not reveal them.
+    Hidden entries (``HIDDEN``) are not even counted, so that the pages do not reveal them.
 
     ``next`` is ``after`` of the next page, or None. ``time`` is that of the newest block, by which permits and
     emergencies expire.
@@ -135,15 +135,15 @@ def _moment_ms(text: str, field: str) -> int | None:
 Name = Annotated[str, Path(max_length=32, description="member")]
 BytesMax = Annotated[int | None, Query(ge=1, description="end the newest page at about this size")]
 Outcomes = Annotated[int, Query(ge=1, le=1000, description="how many outcomes at most")]
-Before = Annotated[int | None, Query(ge=0, le=1 << 62, description="the value next of the newer page")]
+Before = Annotated[int | None, Query(ge=0, le=1 << 62, description="`next` from the newer page")]
 TrailProof = Annotated[Response, Content(MSGPACK, "A page of outcomes with its proof: docs/spec/trail.md.")]
 
 
 class Audits:
-    """The routes that show trails, the oldest line first."""
+    """The routes that show audit trails, the oldest entry first."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -179,7 +179,9 @@ class Audits:
             )
         page = await in_thread(pages.older, before, limit, reads_only=True)
         if page is None:
-            raise ProblemError(400, "request.invalid", "no page of this node has this value in next", field="before")
+            raise ProblemError(
+                400, "request.invalid", "before must be the `next` of a page from this node", field="before"
+            )
         return Response(encode(page), media_type=MSGPACK)
 
     @route(
@@ -214,7 +216,7 @@ class Audits:
 
     @route("GET /v1/audit/members/{name}", reveals=Reveals.TRAIL, view=filtered("name"))
     async def member(self, request: Request, name: Name, part: AskedPart) -> TrailPage:
-        """The calls of a member's organisation, and the decisions about the member."""
+        """The transactions of a member's organisation, and the decisions about the member."""
         return await self._trail(request, self._known(name).organisation_key, part)
 
     @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered("member"))
@@ -245,7 +247,7 @@ class Audits:
 
 
 def named(services: Services, answer: N, actor: str, member: str) -> N:
-    """Add the names of somebody who acted at a member to an answer, and return it.
+    """Add the names of somebody who acted at a member to a response, and return it.
 
     If a member itself acted, this is the name of its hospital. The role comes from the practitioner's newest enrolment.
     """
@@ -255,20 +257,20 @@ def named(services: Services, answer: N, actor: str, member: str) -> N:
         # Attack: a member gives another member's practitioner a false name. Only the enrolling member may do so.
         answer.actor_name, answer.actor_role = services.staff.name_of(did, person.member), person.role
         answer.logged_in = bool(KEPT_KEYS.get(state, did)) or UNSET
-    # After a merger, the line keeps the old hospital's name, and the successor answers questions about it.
+    # After a merger, the entry keeps the old hospital's name, and the successor answers questions about it.
     answer.ask = services.staff.of(present_name(member, state)).contact or None
     return answer
 
 
 class NameCache:
-    """Does the same as ``named`` for the lines of one answer: thousands of lines are about a few people."""
+    """Caches ``add_actor_names`` for one response, whose thousands of entries are about a few people."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._names = cache(lambda actor, member: named(services, ActorNames(), actor, member))
 
     def add(self, line: TrailLine) -> None:
-        """Add the names of a line's actor."""
+        """Add the names of an entry's actor."""
         names = self._names(line.actor, line.member)
         for field in ActorNames.__struct_fields__:
             setattr(line, field, getattr(names, field))

@@ -1,4 +1,4 @@
-"""The routes by which a hospital's record system or desk declares treatments, and patients see them."""
+"""The routes by which a hospital's EHR or registration desk declares treatments, and patients see them."""
 
 from codecs import BOM_UTF8
 from datetime import UTC, datetime, time, timedelta
@@ -41,7 +41,7 @@ class Treatments:
     """The routes about declared treatments."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._member = services.custodian.member
 
@@ -60,7 +60,7 @@ class Treatments:
     async def treatments(self, request: Request, patient: QueryDid) -> answers.Treatments:
         """A patient's treatments that permit reads now or later. `is_ground` says whether the network has this rule.
 
-        Another hospital's staff and programs see only its own, and no exclusion.
+        Another hospital's staff and service clients see only its own, and no exclusion.
         """
         state, viewer = self._services.ledger.state, viewer_of(request)
         shown = list_treatments(state, self._patient(patient), self._now_s, viewer.member if viewer else None)
@@ -109,7 +109,7 @@ class Treatments:
         return key if speaker is None else speaker[0]
 
     async def _commit(self, call: Value, unchanged: str) -> str | None:
-        """Commit a call, and return its id. None after the refusal ``unchanged``: the ledger already says this."""
+        """Commit a transaction and return its id. Return None if it is refused with the code ``unchanged``."""
         services = self._services
         if version_in_force(services.ledger.state) < 3:
             raise _refused("treatment.no_ground", REFUSALS["treatment.no_ground"].words)

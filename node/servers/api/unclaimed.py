@@ -34,17 +34,17 @@ from node.servers.api.routes import DESK, JSON, OFFICER, OWN_FILES, Reveals, Sco
 
 
 class FileToRegister(msgspec.Struct, forbid_unknown_fields=True):
-    """A patient's numbers. Without Patient resources in ``people``, the name is the one that is stored with them."""
+    """A patient's MRNs. Without Patient resources in ``people``, the name is the one that is stored with them."""
 
     numbers: Annotated[tuple[ShortText, ...], msgspec.Meta(min_length=1, max_length=64)]
     people: tuple[FhirPatient, ...] = ()
 
 
 class UnclaimedFiles:
-    """The routes that register patients without a key, and prepare the claim of such a file."""
+    """The routes that register patients without a key, and prepare the claim of their charts."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._services = services
         self._registrar = services.registrar
         self._names = services.patient_search.names
@@ -58,7 +58,7 @@ class UnclaimedFiles:
         body=JSON.of(FileToRegister),
     )
     async def register(self, request: Request) -> FileRegistration:
-        """Return the DID of the patient with these ``numbers``. If there is none, register the patient without a key.
+        """Return the DID of the patient with these MRNs (``numbers``), or register the patient without a key.
 
         ``people`` are the patient's Patient resources. Leave them out if the hospital knows the name.
         """
@@ -78,9 +78,9 @@ class UnclaimedFiles:
 
     @route(operations.PATIENT_FILE.name, reveals=Reveals.IDENTITY, offices=[DESK, OFFICER], view=OWN_FILES)
     async def file(self, patient: PatientDid) -> PatientFile:
-        """Whether a file is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
+        """Whether a chart is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
 
-        An unclaimed file has its patient's name, birth date and number, to compare with the person who claims it.
+        An unclaimed chart has its patient's name, birth date and MRN, to compare with the person who claims it.
         """
         did, state = known_patient(self._services, patient), self._services.ledger.state
         unclaimed, own = is_unclaimed(state, did), {*all_names(self._services.custodian.member, state)}
@@ -118,7 +118,7 @@ class UnclaimedFiles:
         body=JSON.of(CheckedIdentity),
     )
     async def check(self, request: Request) -> NewIdentityCheck:
-        """Note who has checked that a ``key`` is that of an unclaimed ``patient``, or of their guardian, and by what.
+        """Log who has verified that a ``key`` is that of an unclaimed ``patient``, or of their guardian, and how.
 
         For one hour, the member then signs the claim or the appointment with this key.
         """
@@ -126,7 +126,7 @@ class UnclaimedFiles:
         did, key = known_patient(self._services, stated.patient), person(stated.key, "key")
         if not is_unclaimed(self._services.ledger.state, did):
             hint = "a lost key needs caretrace patient recover, and a guardian needs a second hospital"
-            raise ProblemError(409, "claim.has_key", "this patient has a key", field="patient", hint=hint)
+            raise ProblemError(409, "claim.has_key", "this patient already has a key", field="patient", hint=hint)
         check = IdentityCheck(key, stated.evidence, self._cause(request, stated.by))
         await in_thread(self._registrar.checks.add, did, check)
         return NewIdentityCheck(patient=stated.patient, by=check.cause.by, time=show_time_ms(check.cause.time_ms))
@@ -139,9 +139,9 @@ class UnclaimedFiles:
         body=JSON.of(ObjectionChange),
     )
     async def object(self, request: Request) -> ObjectionStatus:
-        """Note that the patient with a ``number`` wants no file without a key; ``withdraw`` ends that.
+        """Store that the patient with an MRN (``number``) objects to an unclaimed chart; ``withdraw`` ends that.
 
-        The answer names the ``patient`` if there is a file already, and says whether it is ``unclaimed``.
+        The response names the ``patient`` if there is a chart already, and says whether it is ``unclaimed``.
         The other members keep the objection in encrypted form, so that a restored backup gets it back.
         """
         wish, objections = await read_body(request, ObjectionChange), self._registrar.objections
@@ -149,7 +149,7 @@ class UnclaimedFiles:
         known = await in_thread(self._names.by_number, number)
         numbers = known.numbers if known and wish.withdraw else [number]
         if wish.withdraw and not await in_thread(objections.find, numbers):
-            raise ProblemError(404, "objection.not_found", "no objection is noted for this number", field="number")
+            raise ProblemError(404, "objection.not_found", "there is no objection for this MRN", field="number")
         kept_by = await self._services.forgetting.note_objection(numbers, cause.by, is_withdrawn=wish.withdraw)
         request.scope["change"] = "withdraw-objection" if wish.withdraw else ""
         did = known.did if known else None
@@ -165,7 +165,7 @@ class UnclaimedFiles:
 
     @route(operations.OBJECTIONS.name, reveals=Reveals.IDENTITY)
     async def objections(self) -> ObjectionNotes:
-        """The numbers of the patients who want no file without a key, the newest first."""
+        """The MRNs of the patients who object to an unclaimed chart, the newest first."""
         found = await in_thread(self._registrar.objections.all, reads_only=True)
         return ObjectionNotes(
             objections=[
@@ -176,12 +176,12 @@ class UnclaimedFiles:
 
     async def _whole(self, typed: str) -> str:
         if not one_line(typed).rpartition("|")[2]:
-            raise ProblemError(400, "request.invalid", "give the hospital's number of the patient", field="number")
+            raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
         return await in_thread(self._names.whole_number, one_line(typed))
 
     def _cause(self, request: Request, by: str) -> Cause:
         cause = cause_of(self._services, request, one_line(by), "")
         if not cause.by:
-            raise ProblemError(400, "request.invalid", "say who you are", field="by")
+            raise ProblemError(400, "request.invalid", "give your name, for the log", field="by")
         name = getattr(request.scope.get("login"), "name", "")
         return msgspec.structs.replace(cause, by=f"{name} ({cause.by})") if name else cause

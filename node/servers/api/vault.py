@@ -12,10 +12,10 @@ from node.servers.api.routes import Reveals, route
 
 
 class RefusedRecords:
-    """Lists them, and has them registered again or destroyed. Each answer lists those that are left."""
+    """The routes that list, retry or destroy refused records. Each response lists those that are left."""
 
     def __init__(self, services: Services) -> None:
-        """Use a node's parts."""
+        """Use a node's components."""
         self._registrations = services.deposits.registrations
 
     @route(operations.REFUSED_REGISTRATIONS.name, reveals=Reveals.RECORDS)
@@ -26,13 +26,13 @@ class RefusedRecords:
 
     @route(operations.RETRY_REFUSED.name, reveals=Reveals.RECORDS)
     async def retry_refused_records(self) -> RefusedRegistrations:
-        """Sign their registrations again. Those that the ledger refuses again come back into the list."""
+        """Sign the refused registrations again. Those that the ledger refuses again come back into the list."""
         await self._registrations.retry_refused()
         return await self.refused_records()
 
     @route(operations.DISCARD_REFUSED.name, reveals=Reveals.RECORDS)
     async def discard_refused_records(self) -> RefusedRegistrations:
-        """Destroy them now, instead of after 30 days."""
+        """Destroy the refused records now, instead of after 30 days."""
         await self._registrations.discard_refused()
         return await self.refused_records()
 

@@ -71,7 +71,7 @@ def _files() -> dict[str, _File]:
 
 
 class WebPages:
-    """ASGI middleware: answers for the addresses of the pages, and leaves all others to the node."""
+    """ASGI middleware: serves the paths of the web pages, and passes all others to the node."""
 
     def __init__(self, app: ASGIApp) -> None:
         """Serve the pages in front of ``app``."""
@@ -79,7 +79,7 @@ class WebPages:
         self._files = _files()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer with a file, if one has this address."""
+        """Respond with the file at this path, if there is one."""
         file = self._files.get(scope["path"]) if scope["type"] == "http" else None
         if file is None or scope["method"] not in ("GET", "HEAD"):
             await self._app(scope, receive, send)
@@ -93,11 +93,11 @@ class WebPages:
 class CompressedLists:
     """ASGI middleware: compresses the long lists that the pages load, if the client accepts that.
 
-    Attack: another site guesses a secret from the lengths of compressed answers. It cannot sign the requests for that.
+    Attack: another site guesses a secret from the lengths of compressed bodies. It cannot sign the requests for that.
     """
 
     def __init__(self, app: ASGIApp) -> None:
-        """Compress some answers of ``app``."""
+        """Compress some responses of ``app``."""
         self._app = app
         self._compressing = GZipMiddleware(app, minimum_size=4096, compresslevel=5)
 

@@ -1,0 +1,89 @@
+"""The routes that show patients' requests to correct records, and the hospitals' answers."""
+
+from typing import Annotated
+
+from fastapi import Query, Request
+
+from caretrace.answers.record import Correction, CorrectionPage
+from caretrace.keys.did import parse_did
+from caretrace.keys.encryption import Words, find_words
+from caretrace.operations import record as operations
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.transaction import decode_transaction
+from node.hospital.services import Services
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.views.record import list_corrections, show_correction
+from node.ledger.views.rendering import PAGE_LENGTH_MAX
+from node.servers.api import authorization
+from node.servers.api.delegates import is_hidden, withheld
+from node.servers.api.responses import BeforeNumber, QueryDid, RecordId, ShortLimit, not_found, person, typed
+from node.servers.api.routes import Reveals, route
+from storage.database import HistoryError
+
+Open = Annotated[bool, Query(alias="open", description="only those without an answer")]
+
+
+class Corrections:
+    """The routes about corrections that patients ask for, and the hospitals' answers. They only read."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's components."""
+        self._services = services
+        self._ledger = services.ledger
+        self._custodian = services.custodian
+
+    @route(operations.CORRECTIONS.name, reveals=Reveals.RECORDS, people=authorization.patient_or_readers)
+    async def corrections(
+        self,
+        request: Request,
+        patient: QueryDid = "",
+        is_open: Open = False,
+        before: BeforeNumber | None = None,
+        limit: ShortLimit = PAGE_LENGTH_MAX,
+    ) -> CorrectionPage:
+        """The corrections that a patient has asked for, the newest first, a page at a time.
+
+        Without a patient: the requests to this node's member.
+        """
+        state = self._ledger.state
+        subject = person(patient, "patient") if patient else self._organisation(self._custodian.member)
+        listed, following = list_corrections(state, subject, before=before, limit=limit, is_open=is_open)
+        listed = [
+            each for each in listed if not await is_hidden(request, self._services, IdKind.RECORD.parse(each.record))
+        ]
+        return CorrectionPage(corrections=[self._with_reasons(each) for each in listed], next=following)
+
+    @route(operations.CORRECTION.name, reveals=Reveals.RECORDS, people=authorization.patient_of_record)
+    async def correction(self, request: Request, record: RecordId) -> Correction:
+        """What a patient wants corrected in a record, and what the hospital has answered."""
+        raw = typed(IdKind.RECORD, record, "record")
+        if await is_hidden(request, self._services, raw):
+            raise withheld()
+        shown = show_correction(self._ledger.state, raw)
+        if shown is None:
+            raise not_found("request for a correction", "correction.not_found")
+        return self._with_reasons(shown)
+
+    def _organisation(self, member: str) -> bytes:
+        entry = MEMBERS.get(self._ledger.state, member)
+        assert entry is not None, "a custodian is a member, or was one"
+        return entry.organisation_key
+
+    def _with_reasons(self, shown: Correction) -> Correction:
+        """Add the reasons that were encrypted for this member; None if there are none, or their blocks are gone."""
+        patient = parse_did(shown.patient)
+        shown.reason = self._opened(shown.transaction, patient, parse_did(shown.requested_by))
+        shown.refusal_reason = self._opened(shown.refusal, patient, self._organisation(shown.custodian))
+        return shown
+
+    def _opened(self, transaction: str | None, patient: bytes, speaker: bytes) -> str | None:
+        if transaction is None:
+            return None
+        try:
+            place = self._ledger.locate(bytes.fromhex(transaction))
+        except HistoryError:
+            return None  # Its block is not stored here. The request is still in the state.
+        assert place is not None, "every state entry comes from a transaction"
+        height, index = place
+        sealed = decode_transaction(self._ledger.block(height).envelopes[index]).arguments.words
+        return find_words(self._custodian.encryption_secrets, sealed, Words(self._custodian.chain_id, patient, speaker))

@@ -1,0 +1,133 @@
+"""The routes that fetch copies of records for this member, and that track their erasure."""
+
+import logging
+from typing import Annotated
+
+import msgspec
+from fastapi import Query, Request
+
+from caretrace.answers.record import CopyProgress, Erasure, ErasurePage, ForgottenRecord, RecordReader
+from caretrace.answers.trail import TrailLine
+from caretrace.operations import record as operations
+from caretrace.protocol.codec import Bytes64
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import forget_preimage
+from caretrace.protocol.signatures import SignatureError, verify_signature
+from node.hospital.member.threads import in_thread
+from node.hospital.records.copies import CopyError
+from node.hospital.services import Services
+from node.ledger.contracts.entries import PEOPLE, RECORDS, present_name
+from node.ledger.views.record import list_erasures, show_erasure
+from node.ledger.views.trail import audit, show_removal
+from node.servers.api import authorization
+from node.servers.api.delegates import excluded_caller, is_hidden, withheld
+from node.servers.api.responses import ProblemError, RecordId, hint_of, not_found, person, typed
+from node.servers.api.routes import PACKED, Reveals, route
+from node.servers.api.trail import named, take_turns
+
+log = logging.getLogger("caretrace.custody")
+
+
+ERASURES_PER_PAGE_MAX = 100
+
+Anew = Annotated[bool, Query(description="fetch it again, to replace a damaged copy")]
+From = Annotated[int, Query(alias="from", ge=0, le=1 << 62, description="`next` from the previous page")]
+_decode_signature = msgspec.msgpack.Decoder(Bytes64).decode
+
+
+class Holders:
+    """The routes about copies and erasure."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's components."""
+        self._services = services
+        self._ledger = services.ledger
+        self._member = services.custodian.member
+        self._copies = services.copies
+
+    @route(operations.FORGET_RECORD.name, reveals=Reveals.NOTHING, people=authorization.signer_of_body, body=PACKED)
+    async def forget(self, record: RecordId, request: Request) -> ForgottenRecord:
+        """Remove the digests by which this member recognises an erased version. An import can then add it again.
+
+        The body is the patient's signature, as MessagePack bytes.
+        """
+        raw, known = typed(IdKind.RECORD, record, "record"), self._services.known
+        entry = RECORDS.get(self._ledger.state, raw)
+        patient = PEOPLE.get(self._ledger.state, entry.patient) if entry else None
+        if entry is None or patient is None:
+            raise not_found("record", "record.not_found")
+        try:
+            signature = _decode_signature(await request.body())
+            verify_signature(patient.signing_key, forget_preimage(self._services.custodian.chain_id, raw), signature)
+        except (msgspec.DecodeError, SignatureError):
+            raise ProblemError(403, "http.not_yours", "the patient has not signed this request") from None
+        if (custodian := present_name(entry.custodian, self._ledger.state)) != self._member:
+            detail = f"only {custodian} has digests of this record; send the request to its node"
+            raise ProblemError(409, "access.not_custodian", detail)
+        if not known.is_erased(raw):
+            raise ProblemError(409, "record.not_erased", "the patient has not asked for the erasure of this record")
+        async with self._services.turns.wait(entry.patient):
+            await in_thread(known.forget, raw, entry.patient)
+        log.info("removed the digests of record %s at its patient's request", raw.hex())
+        return ForgottenRecord(record=record, forgotten=True)
+
+    @route(operations.COPY_RECORD.name, reveals=Reveals.NOTHING)
+    async def copy(self, record: RecordId, anew: Anew = False) -> CopyProgress:
+        """Continue to fetch a copy for this node's member. With ``anew``, replace a damaged copy.
+
+        The response comes after a moment, with the number of ``fetched`` ``bytes``. Repeat the request until all are
+        fetched.
+        """
+        try:
+            size_bytes, come_bytes = await self._copies.fetch(typed(IdKind.RECORD, record, "record"), anew=anew)
+        except CopyError as error:
+            status = 503 if error.code == "custodian.unreachable" else 403
+            raise ProblemError(status, error.code, str(error), hint=hint_of(error.code)) from None
+        return CopyProgress(record=record, member=self._member, bytes=size_bytes, fetched=come_bytes)
+
+    @route(operations.ERASURES.name, reveals=Reveals.RECORDS)
+    async def erasures(self, first: From = 0) -> ErasurePage:
+        """The records that this node's member still has to erase.
+
+        It includes those that a law makes it keep for a time.
+        """
+        found = list_erasures(self._ledger.state, self._member, first, ERASURES_PER_PAGE_MAX)
+        following = first + ERASURES_PER_PAGE_MAX if len(found) == ERASURES_PER_PAGE_MAX else None
+        return ErasurePage(erasures=found, next=following, height=self._ledger.head.header.height)
+
+    @route(operations.ERASURE.name, reveals=Reveals.RECORDS, people=authorization.patient_of_record)
+    async def erasure(self, request: Request, record: RecordId) -> Erasure:
+        """Each holder's answer to an erasure, the missing answers, and the people who had read the record."""
+        raw = typed(IdKind.RECORD, record, "record")
+        shown = show_erasure(self._ledger.state, raw)
+        if shown is None:
+            raise not_found("record", "record.not_found")
+        if await is_hidden(request, self._services, raw):
+            raise withheld()
+        is_excluded = excluded_caller(request, self._services, person(shown.patient, "patient"))
+        height, readers = self._ledger.head.header.height, []
+        for holder in shown.holders:
+            is_gone = holder.member in shown.never_answered
+            holder.removed = show_removal(self._ledger, holder.member, height) if is_gone else None
+        for number, line in enumerate(audit(self._ledger, raw, height)):
+            await take_turns(number)
+            if line.action == "read" and line.served and not (is_excluded and line.study):
+                readers.append(_show_reader(named(self._services, line, line.actor, line.member)))
+        shown.readers, shown.height = readers, height
+        return shown
+
+
+def _show_reader(line: TrailLine) -> RecordReader:
+    assert line.served_time, "the record was served"
+    assert line.served_transaction, "the record was served"
+    return RecordReader(
+        time=line.served_time,
+        reader=line.actor,
+        member=line.member,
+        purpose=line.purpose,
+        transaction=line.served_transaction,
+        reader_name=line.actor_name,
+        reader_role=line.actor_role,
+        hospital=line.hospital,
+        ask=line.ask,
+    )

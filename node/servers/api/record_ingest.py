@@ -1,0 +1,448 @@
+"""The routes that ingest records. They parse the request, and ``node.hospital.records`` stores the content."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import aclosing, contextmanager
+from dataclasses import replace
+from datetime import date
+from typing import Annotated, Literal, TypeVar
+
+import msgspec
+import trio
+from fastapi import Query, Request
+from msgspec import UNSET
+from starlette.requests import ClientDisconnect
+from starlette.responses import Response
+
+from caretrace.answers.record import FiledRecord, FiledRecords
+from caretrace.operations import record as operations
+from caretrace.protocol.codes import CATEGORIES, RETENTION_BASES, SENSITIVITIES, category_of
+from caretrace.protocol.ids import IdKind
+from node.formats.analysis.identity_keys import NO_FACTS, Facts
+from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.fhir.elements import FhirError
+from node.hospital.member.custodian import outcome_of
+from node.hospital.member.threads import in_thread
+from node.hospital.records.filing import Entry, Filing, FilingResult, Wishes, note_loosening
+from node.hospital.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, pair_file
+from node.hospital.records.labels import LabelError, LabelKeyError
+from node.hospital.records.record_identity import How, Pairing
+from node.hospital.records.uploads import About, DepositError
+from node.hospital.services import Services
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.policy import UNDATED
+from node.ledger.execution.includable import Rejection
+from node.ledger.views.rendering import show_id
+from node.servers.api.ledger import BULK_MIN, Wait, all_refused
+from node.servers.api.responses import (
+    BY_CONTENT,
+    RETRY_AFTER_S,
+    STATED_BYTES_MAX,
+    PatientDid,
+    ProblemError,
+    Reply,
+    StatedRecord,
+    StatedRecords,
+    hint_of,
+    not_found,
+    patient_stamp,
+    person,
+    reply,
+    typed,
+)
+from node.servers.api.routes import BINARY, ONE_RECORD, OWN_FILES, PACKED, Reveals, Scopes, route
+
+T = TypeVar("T")
+
+# --- Adding records ---------------------------------------------------------------------------------------------------
+
+PAIRINGS_BYTES_MAX = 64 << 20
+DEPOSITS_MAX = 8
+IMPORT = "import"
+"""The system of everything that the operator sends, unless the request names another."""
+
+Amends = Annotated[str, Query(max_length=64, description="the record (r-…) that this one corrects")]
+Codes = Annotated[
+    str,
+    Query(max_length=256, description="a category, several with commas, or auto: by the content, which implies once"),
+]
+Day = Annotated[
+    str, Query(alias="date", max_length=21, description="clinical day, YYYY-MM-DD, or the first and the last, with /")
+]
+Guessed = Annotated[tuple[str, ...], Query(max_length=16, description="categories and sensitivities that are guesses")]
+NotAbout = Annotated[
+    tuple[str, ...],
+    Query(max_length=16, description="sensitivities, or genetics, that were guessed wrongly of the corrected record"),
+]
+Once = Annotated[bool, Query(description="only if no record of the patient here has this content")]
+Source = Annotated[str, Query(max_length=4096, description="what other entries of the same file call it")]
+UnlessNamed = Annotated[bool, Query(description="only if no record of the patient is called source")]
+Several = Annotated[bool, Query(description="the body is an array of contents")]
+Sensitivities = Annotated[tuple[str, ...], Query(max_length=16, description="HL7 sensitivity codes")]
+Url = Annotated[str, Query(max_length=4096, description="its fullUrl")]
+Put = Annotated[Literal["", "id", "identifier"], Query(description="it updates the record with its id, or with target")]
+Target = Annotated[str, Query(max_length=4096, description="the identifier that an update names, as SYSTEM|VALUE")]
+Chosen = Annotated[str, Query(max_length=64, description="the record (r-…) that it is a version of")]
+New = Annotated[bool, Query(description="it is a new record, although it resembles another")]
+IfVersion = Annotated[int, Query(ge=0, le=1 << 32, description="only if its record has this many versions")]
+System = Annotated[
+    str, Query(max_length=128, description="the system that it comes from; service clients cannot choose")
+]
+GoOn = Annotated[bool, Query(description="with several: store the others if some are unclear or erased")]
+DryRun = Annotated[bool, Query(description="with several: decide, and store nothing")]
+Again = Annotated[tuple[str, ...], Query(max_length=64, description="erased records (r-…) that must be added again")]
+Basis = Annotated[str, Query(max_length=32, description="the law that requires adding them again")]
+By = Annotated[str, Query(max_length=128, description="the person who decides this, for the hospital's access log")]
+Stamp = Annotated[
+    str, Query(max_length=160, description="from the gateway, for patient: 412 if the patient's MRNs have changed")
+]
+NamedBy = Annotated[tuple[str, ...], Query(max_length=64, description="the MRNs by which the sender knows the patient")]
+
+
+class Pairings(msgspec.Struct):
+    """What the rest of its file tells about each resource, in their order. Send each back with its content."""
+
+    pairings: Sequence[Pairing]
+
+
+class NewRecords:
+    """The routes that add records."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's components."""
+        self._services = services
+        self._deposits = trio.CapacityLimiter(DEPOSITS_MAX)
+        self._filing = Filing(services.filing)
+
+    @route(
+        operations.FILE_RECORDS.name,
+        reveals=Reveals.RECORDS,
+        programs=Scopes("cu", "record"),
+        view=OWN_FILES,
+        body=BINARY.up_to(ONE_RECORD),
+        status=202,
+        other_statuses=[200],
+    )
+    async def add(
+        self,
+        request: Request,
+        patient: PatientDid = "",
+        category: Codes = "",
+        sensitivity: Sensitivities = (),
+        day: Day = "",
+        amends: Amends = "",
+        once: Once = False,
+        source: Source = "",
+        unless_named: UnlessNamed = False,
+        guessed: Guessed = (),
+        not_about: NotAbout = (),
+        several: Several = False,
+        url: Url = "",
+        put: Put = "",
+        target: Target = "",
+        record: Chosen = "",
+        new: New = False,
+        if_version: IfVersion = 0,
+        system: System = "",
+        go_on: GoOn = False,
+        dry_run: DryRun = False,
+        again: Again = (),
+        basis: Basis = "",
+        by: By = "",
+        number: NamedBy = (),
+        stamp: Stamp = "",
+        wait: Wait = 0,
+    ) -> Reply[FiledRecord] | Reply[FiledRecords]:
+        """Store the body in this member's vault, and register it as a record of the patient.
+
+        With ``amends``, it corrects that record, and keeps its patient, labels, categories and days. With ``once``, the
+        node compares it with the patient's records. ``answer`` then says what it is: ``different``, ``corrected``,
+        ``withdrawn``, ``moved``, ``same`` or ``older``. If nothing was stored, there is no ``transaction``. If it is
+        unclear or erased, the node answers 409. ``unless_named`` stores nothing if a record has the name ``source``.
+        Without ``once``, it is a new record that is as strict as those with the same content; 409 if they are erased.
+
+        With ``several``, the body is a MessagePack array of up to 50 contents of the patient, of at most 16 MiB. Each
+        is a map, and is added as with ``once``. One transaction registers all new ones, or none. A map has ``content``
+        and ``category``, and may have ``sensitivity``, ``guessed``, ``date``, ``source``, ``unless_named``, and a
+        ``name`` for later entries. Corrections, and transactions above 12 KiB, take more transactions.
+        """
+        system, wishes = (
+            _system(request, system),
+            self._wishes(request, Wishes(go_on, dry_run, again, basis, by, number)),
+        )
+        patient = await self._stamped(stamp, number) if stamp else patient
+        if several:
+            return await self._add_several(request, patient, system, wishes, wait)
+        if dry_run or go_on:
+            raise ProblemError(400, "request.invalid", "dry_run and go_on require several", field="several")
+        about = replace(self._about(patient, category, sensitivity, _read_days(day), amends), guessed=guessed)
+        about = _loosened(request, about, not_about) if amends else about
+        said = StatedRecord(content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put)
+        said = msgspec.structs.replace(said, target=target, record=record, new=new, if_version=if_version)
+        once = once or unless_named or category == BY_CONTENT or bool(put or record or if_version)
+        filed = await self._take(request, _entry(said, about, system), wishes, once=once)
+        note_loosening(by, amends, about.not_about, about.overrides)
+        return ingest_response(filed, await self._status(filed, wait))
+
+    async def _stamped(self, stamp: str, named_by: Sequence[str]) -> str:
+        """Return the DID in a ``patient_stamp`` that is still right."""
+        did, numbers = stamp.partition("/")[0], self._services.patient_numbers
+        known = await numbers.find_patient(did=person(did, "patient"))
+        is_same = known is not None and stamp == patient_stamp(did, known.id, known.numbers)
+        if not is_same or not all(map(numbers.may_identify, named_by)):
+            detail, hint = "the patient's MRNs have changed", "look the patient up again"
+            raise ProblemError(412, "patient.unknown", detail, field="patient", hint=hint)
+        return did
+
+    async def _add_several(
+        self, request: Request, patient: str, system: str, wishes: Wishes, wait_s: float
+    ) -> Reply[FiledRecords]:
+        if wait_s:
+            raise ProblemError(400, "request.invalid", "wait cannot be combined with several", field="wait")
+        stated: list[StatedRecord] = await _read_msgpack(request, StatedRecords, STATED_BYTES_MAX)
+        if len(stated) >= BULK_MIN and not wishes.is_dry and (busy := self._services.refusal_of_bulk(())):
+            raise all_refused(busy)
+        entries = [_entry(each, self._stated(patient, each), system) for each in stated]
+        with custody_problems():
+            async with self._deposits:
+                made = await self._filing.deliver(entries, wishes)
+        return _filed_together_reply(made)
+
+    async def _status(self, filed: FilingResult, wait_s: float) -> str:
+        """Wait for the transaction of a record, and return its outcome; empty if there is none by then."""
+        transaction = filed.deposited.transaction if filed.deposited and wait_s else None
+        outcome = transaction and await outcome_of(self._services.ledger, self._services.commits, transaction, wait_s)
+        return outcome.code if outcome else ""
+
+    @route(
+        operations.PAIR_RECORDS.name,
+        reveals=Reveals.RECORDS,
+        programs=Scopes("cu", "record"),
+        body=PACKED.up_to(PAIRINGS_BYTES_MAX),
+    )
+    async def pair(self, request: Request, patient: PatientDid, system: System = "") -> Pairings:
+        """Compare a whole file with the patient's records, before it is sent in several requests. This stores nothing.
+
+        The body is a MessagePack array with the facts of each resource (``node.formats.analysis.identity_keys``). The
+        response has the ``pairing`` for each of them.
+        """
+        file, system = await _read_msgpack(request, list[Facts], PAIRINGS_BYTES_MAX), _system(request, system)
+        file = [
+            msgspec.structs.replace(each, address=msgspec.structs.replace(each.address, system=system)) for each in file
+        ]
+        return Pairings(pairings=await in_thread(pair_file, self._services.known, person(patient, "patient"), file))
+
+    async def _take(self, request: Request, entry: Entry, wishes: Wishes, *, once: bool) -> FilingResult:
+        try:
+            with custody_problems():
+                async with self._deposits, aclosing(request.stream()) as stream:
+                    return await self._filing.take(stream, entry, wishes, once=once)
+        except ClientDisconnect:
+            raise ProblemError(
+                400, "http.body_cut_short", "the client disconnected before it had sent the whole body"
+            ) from None
+
+    def _wishes(self, request: Request, wishes: Wishes) -> Wishes:
+        if not wishes.again:
+            return wishes
+        _require_person(request, "again")
+        if not wishes.by or wishes.basis not in RETENTION_BASES:
+            detail = f"the parameter `again` requires `by`, and one of these as `basis`: {', '.join(RETENTION_BASES)}"
+            raise ProblemError(400, "request.invalid", detail, field="basis" if wishes.by else "by")
+        return wishes._replace(
+            again=tuple(self._services.known.first_of(typed(IdKind.RECORD, each, "again")) for each in wishes.again)
+        )
+
+    def _stated(self, patient: str, stated: StatedRecord) -> About:
+        about = self._about(patient, stated.category, stated.sensitivity, _read_days(stated.date), "")
+        return replace(about, guessed=stated.guessed)
+
+    def _about(self, patient: str, category: str, labels: tuple[str, ...], days: tuple[int, int], amends: str) -> About:
+        raw = typed(IdKind.RECORD, amends, "amends") if amends else None
+        before = None if raw is None else RECORDS.get(self._services.ledger.state, raw)
+        if raw is not None and before is None:
+            raise not_found("record", "record.not_found")
+        is_stated = category != BY_CONTENT if before is None else bool(category)
+        names = tuple(category_of(code) for code in category.split(",")) if is_stated else ()
+        known = tuple(name for name in names if name is not None)
+        if len(known) != len(names):
+            detail = f"unknown category; use one of {', '.join(CATEGORIES)}, or a code of one"
+            raise ProblemError(400, "category.unknown", detail, field="category")
+        did = person(patient, "patient") if before is None else before.patient
+        return About(patient=did, categories=known, sensitivities=labels, days=days, amends=raw)
+
+
+def _entry(stated: StatedRecord, about: About, system: str) -> Entry:
+    if stated.record:
+        typed(IdKind.RECORD, stated.record, "record")
+    if (stated.put == "identifier") != bool(stated.target):
+        raise ProblemError(400, "request.invalid", "put=identifier and target require each other", field="target")
+    how = How(put=stated.put, target=stated.target, record=stated.record, is_new=stated.new)
+    delivery = Delivery(
+        content=stated.content,
+        resource=None,
+        facts=NO_FACTS,
+        about=about,
+        how=how,
+        pairing=stated.pairing,
+        source=stated.source,
+        name=stated.name,
+        unless_named=stated.unless_named,
+        if_version=stated.if_version,
+        links=stated.links,
+        is_unclassified=stated.category == BY_CONTENT,
+    )
+    return Entry(delivery, system, stated.url)
+
+
+def _system(request: Request, stated: str) -> str:
+    """Return the system that a request comes from. For a service client, that is its client id."""
+    login = request.scope.get("login")
+    return str(login.client) if login else stated or IMPORT
+
+
+def _loosened(request: Request, about: About, not_about: tuple[str, ...]) -> About:
+    """Let a person's correction remove labels, and replace categories and days. A service client can only add."""
+    require_topics(not_about)
+    if not_about:
+        _require_person(request, "not_about")
+    stated = {"category": about.categories, "date": about.days != UNDATED}
+    overrides = () if "login" in request.scope else tuple(name for name, value in stated.items() if value)
+    return replace(about, not_about=not_about, overrides=overrides)
+
+
+def _require_person(request: Request, field: str) -> None:
+    """Refuse a service client that wants to make a record less strict.
+
+    Raises:
+        ProblemError: the request came with an access token.
+    """
+    if "login" in request.scope:
+        detail = f"service clients may not use {field}; a person has to decide this at the node"
+        raise ProblemError(403, "http.operator_only", detail, field=field)
+
+
+async def _read_msgpack(request: Request, kind: type[T], bytes_max: int) -> T:
+    body = bytearray()
+    async with aclosing(request.stream()) as stream:
+        async for part in stream:
+            body += part
+            if len(body) > bytes_max:
+                raise ProblemError(
+                    413, "http.body_too_large", f"the body is too large: this path accepts at most {bytes_max} bytes"
+                )
+    try:
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+
+
+def require_topics(names: Sequence[str]) -> None:
+    """Check that a record's text can suggest these topics.
+
+    Raises:
+        ProblemError: the topic does not exist; the message lists all topics.
+    """
+    if not {*SENSITIVITIES, GENETICS} >= {*names}:
+        detail = f"unknown sensitivity; use one of {GENETICS}, {', '.join(SENSITIVITIES)}"
+        raise ProblemError(400, "sensitivity.unknown", detail, field="not_about")
+
+
+def _read_days(text: str) -> tuple[int, int]:
+    if not text:
+        return UNDATED
+    try:
+        days = [date.fromisoformat(day) for day in text.split("/")]
+    except ValueError:
+        raise ProblemError(400, "request.invalid", "this is not a date of the form YYYY-MM-DD", field="date") from None
+    if len(days) > 2 or days != sorted(days):
+        raise ProblemError(400, "request.invalid", "give one day, or the first and the last", field="date")
+    first, last = (day.year * 10_000 + day.month * 100 + day.day for day in (days[0], days[-1]))
+    return first, last
+
+
+# --- Responses and refusals when records are added --------------------------------------------------------------------
+
+UNDECIDED_AGAIN_S = 30
+_DELIVERY_STATUSES = {"record.not_found": 404, "record.outdated": 412, "tx.not_committed": 504}
+_OBSTACLES = {
+    Obstacle.INVALID: (400, None),
+    Obstacle.UNKNOWN: (404, None),
+    Obstacle.CONFLICT: (409, None),
+    Obstacle.AMBIGUOUS: (412, None),
+    Obstacle.TOO_LARGE: (413, None),
+    Obstacle.BUSY: (429, RETRY_AFTER_S),
+    Obstacle.TIMED_OUT: (504, UNDECIDED_AGAIN_S),
+}
+"""The status of each obstacle, and after how many seconds the client may try again."""
+
+
+def ingest_response(filed: FilingResult, status: str = "") -> Reply[FiledRecord]:
+    """Return the record's id, the record that it corrects, and its transaction, unless it existed before."""
+    shown = _show_filed(filed)
+    shown.status = status or UNSET
+    return reply(shown, 202 if shown.transaction else 200)
+
+
+def _filed_together_reply(filed: Sequence[FilingResult]) -> Reply[FiledRecords]:
+    """Return the results for several contents, in their order."""
+    shown = [_show_filed(each) for each in filed]
+    return reply(FiledRecords(records=shown), 202 if any(each.transaction for each in shown) else 200)
+
+
+def _show_filed(filed: FilingResult) -> FiledRecord:
+    shown = FiledRecord(
+        answer=filed.answer,
+        why=filed.why,
+        guesses=list(filed.guesses),
+        amends=show_id("record", filed.amends) or UNSET,
+        moved_from=filed.moved_from or UNSET,
+        candidates=list(filed.candidates) or UNSET,
+    )
+    if made := filed.deposited:
+        shown.record, shown.bytes = show_id("record", made.record), made.size_bytes
+        shown.first, shown.version, shown.inherited = filed.first, filed.version, list(filed.inherited)
+        shown.transaction = made.transaction.hex() if made.transaction else UNSET
+    return shown
+
+
+async def answer_filing_error(request: Request, error: Exception) -> Response:
+    """Return the error response for records that could not be ingested."""
+    assert isinstance(error, FilingError)
+    status, again_s = _OBSTACLES[error.obstacle]
+    problem = ProblemError(
+        status, error.code, str(error), field=error.field, hint=error.hint, retry_after_s=again_s, facts=error.facts
+    )
+    return problem.response(request.url.path)
+
+
+@contextmanager
+def custody_problems() -> Iterator[None]:
+    """Convert the errors of ingest, upload and labelling into HTTP problems.
+
+    Raises:
+        ProblemError: the record is refused.
+    """
+    try:
+        yield
+    except FhirError as error:
+        raise ProblemError(400, error.code, str(error), field=error.field) from None
+    except DeliveryError as error:
+        again_s = UNDECIDED_AGAIN_S if error.code == "tx.not_committed" else None
+        facts = {"entry": error.place}
+        raise ProblemError(
+            _DELIVERY_STATUSES[error.code], error.code, str(error), retry_after_s=again_s, facts=facts
+        ) from None
+    except DepositError as error:
+        if error.code == "mempool.full":
+            raise all_refused(Rejection(error.code, str(error))) from None
+        raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
+    except LabelError as error:
+        raise ProblemError(400, error.code, str(error), field="sensitivity") from None
+    except LabelKeyError as error:
+        raise _label_problem(error) from None
+
+
+def _label_problem(error: LabelKeyError) -> ProblemError:
+    status = {"labels.not_permitted": 403, "labels.unreachable": 503}.get(error.code, 409)
+    retry_after_s = RETRY_AFTER_S if status == 503 else None
+    return ProblemError(status, error.code, str(error), hint=hint_of(error.code), retry_after_s=retry_after_s)

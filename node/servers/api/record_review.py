@@ -1,0 +1,190 @@
+"""The routes with which a hospital finds and repairs its misclassified and mixed-up records."""
+
+from itertools import islice
+from typing import Annotated
+
+import trio
+from fastapi import Query
+
+from caretrace.answers.record import (
+    FiledRecord,
+    MisfiledPage,
+    MisfiledRecord,
+    MixedUpRecord,
+    MixedUpRecords,
+    RightFiling,
+    StoredFiling,
+    UnreadableRecord,
+)
+from caretrace.keys.did import encode_did
+from caretrace.keys.encryption import BlobError, SealError
+from caretrace.operations import record as operations
+from caretrace.protocol.codes import CATEGORIES
+from caretrace.protocol.ids import IdKind
+from node.formats.fhir.elements import FhirError
+from node.hospital.member.threads import in_thread
+from node.hospital.records.classification import ReviewedRecord
+from node.hospital.records.filing import Filing
+from node.hospital.records.misfiled import Mixup, MixupReview
+from node.hospital.records.patient_check import is_about_another
+from node.hospital.services import Services
+from node.hospital.vault.errors import VaultError, VaultUnreachableError
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.policy import UNDATED, show_day
+from node.ledger.contracts.record_state import load_versions
+from node.ledger.views.rendering import show_id
+from node.servers.api.record_ingest import By, NotAbout, custody_problems, ingest_response, require_topics
+from node.servers.api.responses import PatientDid, ProblemError, RecordId, Reply, not_found, person, typed
+from node.servers.api.routes import Reveals, route
+
+# --- Misfiled records -------------------------------------------------------------------------------------------------
+# Their classification does not match their content. The operator lists them, and corrects them one by one.
+
+PAGE_RECORDS = 500
+PAGE_S = 2.0
+"""Time after which a page ends, wherever it is."""
+
+After = Annotated[str, Query(max_length=64, description="`next` from the previous page")]
+Unstated = Annotated[
+    tuple[str, ...], Query(max_length=32, description="a category that nobody stated, which is not kept")
+]
+
+
+class FilingReview:
+    """The routes that list and correct a hospital's misclassified records."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's components."""
+        self._services = services
+        self._filing = Filing(services.filing)
+
+    @route(operations.MISFILED_RECORDS.name, reveals=Reveals.RECORDS)
+    async def list_records(self, after: After = "", unstated: Unstated = ()) -> MisfiledPage:
+        """The next records of this member that are misclassified, entered in error, or about another patient.
+
+        A page ends after 2 s.
+        """
+        _require_categories(unstated)
+        raw = typed(IdKind.RECORD, after, "after") if after else None
+        records = await in_thread(lambda: list(islice(self._services.held.after(raw), PAGE_RECORDS)))
+        found, unreadable, checked, end_s = [], [], 0, trio.current_time() + PAGE_S
+        for record in records:
+            checked += 1
+            try:
+                found += await self._found(record, unstated)
+            except VaultUnreachableError:
+                raise
+            except (BlobError, SealError, VaultError, FhirError) as error:
+                unreadable.append(UnreadableRecord(record=show_id("record", record), code=error.code, why=str(error)))
+            if trio.current_time() > end_s:
+                break
+        is_last = checked == len(records) < PAGE_RECORDS
+        following = None if is_last else show_id("record", records[checked - 1])
+        entries = (RECORDS.get(self._services.ledger.state, each) for each in records[:checked])
+        patients = sorted({encode_did(each.patient) for each in entries if each})
+        return MisfiledPage(checked=checked, records=found, unreadable=unreadable, patients=patients, next=following)
+
+    @route(operations.REFILE.name, reveals=Reveals.RECORDS, status=202, other_statuses=[200])
+    async def refile(
+        self, record: RecordId, unstated: Unstated = (), not_about: NotAbout = (), by: By = ""
+    ) -> Reply[FiledRecord]:
+        """Replace a record by one with the same content and the right classification, unless it is already right."""
+        _require_categories(unstated)
+        require_topics(not_about)
+        raw = typed(IdKind.RECORD, record, "record")
+        if RECORDS.get(self._services.ledger.state, raw) is None:
+            raise not_found("record", "record.not_found")
+        with custody_problems():
+            return ingest_response(await self._filing.refile(raw, unstated, not_about, by))
+
+    async def _found(self, record: bytes, unstated: tuple[str, ...]) -> list[MisfiledRecord]:
+        """Return what is wrong with a record; empty if nothing is."""
+        reviewed = await in_thread(self._services.misfiled.review, record, unstated)
+        if reviewed is None:
+            return []
+        # The review of mixups, which comes next, passes a stay's labels on.
+        await in_thread(self._services.known.add_stays, record, reviewed.resource)
+        is_anothers = await is_about_another(self._services.patient_numbers, reviewed.entry.patient, reviewed.resource)
+        if not (reviewed.wrong or reviewed.is_withdrawn or is_anothers):
+            return []
+        versions = load_versions(self._services.ledger.state, record)
+        corrections = {record: versions[-2]} if len(versions) > 1 else {}
+        if not reviewed.wrong and await self._services.known.withdrawals(corrections):
+            return []  # It withdraws its record, so nothing is left to do.
+        return [_show_misfiled(record, reviewed, is_anothers=is_anothers)]
+
+
+def _show_misfiled(record: bytes, reviewed: ReviewedRecord, *, is_anothers: bool) -> MisfiledRecord:
+    stored, right = reviewed.stored, reviewed.right
+    return MisfiledRecord(
+        record=show_id("record", record),
+        patient=encode_did(reviewed.entry.patient),
+        type=str(reviewed.resource["resourceType"]),
+        wrong=list(reviewed.wrong),
+        filed=StoredFiling(categories=list(stored.categories), date=_show_days(stored.days)),
+        right=RightFiling(
+            categories=list(right.categories), date=_show_days(right.days), sensitivities=list(right.sensitivities)
+        ),
+        guesses=list(reviewed.guesses),
+        entered_in_error=reviewed.is_withdrawn,
+        another_patient=is_anothers,
+    )
+
+
+def _show_days(days: tuple[int, int]) -> str | None:
+    """Format a day, or the first and the last with a slash between them; None if it is unknown."""
+    if days == UNDATED:
+        return None
+    return "/".join(str(show_day(day)) for day in dict.fromkeys(days))
+
+
+def _require_categories(names: tuple[str, ...]) -> None:
+    if not CATEGORIES.keys() >= {*names}:
+        raise ProblemError(
+            400, "category.unknown", f"unknown category; use one of {', '.join(CATEGORIES)}", field="unstated"
+        )
+
+
+# --- Mixed-up records -------------------------------------------------------------------------------------------------
+# Duplicates, wrongly replaced results and lost labels among a patient's records.
+
+Split = Annotated[tuple[str, ...], Query(max_length=256, description="records (r-…) to split into their versions")]
+Join = Annotated[
+    tuple[str, ...], Query(max_length=256, description="possible duplicates (r-…) that a person has confirmed")
+]
+
+
+class Mixups:
+    """The routes that find and repair a patient's duplicated, wrongly merged or wrongly replaced records."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's components."""
+        self._review = MixupReview(services.filing)
+
+    @route(operations.MIXED_UP_RECORDS.name, reveals=Reveals.RECORDS)
+    async def list_records(self, patient: PatientDid) -> MixedUpRecords:
+        """A patient's records that are duplicated, merged or wrongly replaced, or lack labels or their medicine."""
+        found = await self._review.find(person(patient, "patient"))
+        return MixedUpRecords(records=[_show_mixup(each, is_corrected=False) for each in found])
+
+    @route(operations.REPAIR_MIXUPS.name, reveals=Reveals.RECORDS)
+    async def correct(self, patient: PatientDid, join: Join = (), split: Split = (), by: By = "") -> MixedUpRecords:
+        """Correct those that are ``sure``, and those in ``join`` and ``split``. This waits for the commits."""
+        did = person(patient, "patient")
+        doubles = [typed(IdKind.RECORD, each, "join") for each in join]
+        merged = [typed(IdKind.RECORD, each, "split") for each in split]
+        with custody_problems():
+            found = await self._review.correct(did, doubles, merged, by)
+        return MixedUpRecords(records=[_show_mixup(each, is_corrected=is_corrected) for each, is_corrected in found])
+
+
+def _show_mixup(mixup: Mixup, *, is_corrected: bool) -> MixedUpRecord:
+    return MixedUpRecord(
+        record=mixup.record,
+        kind=mixup.kind,
+        other=mixup.other or None,
+        why=mixup.why,
+        labels=list(mixup.labels),
+        sure=mixup.is_sure,
+        corrected=is_corrected,
+    )
