@@ -178,11 +178,11 @@ class Content:
 
 @dataclass(slots=True)
 class OpenedRecords:
-    """What came of opening records for a search, each by its id.
+    """The results of reading records for a search, each by its id.
 
     Attributes:
         resources: those of the requested type.
-        problems: why others stay closed.
+        problems: why others could not be read.
         unsearched: records of another type that may hold facts of the requested one.
         unnamed: prescriptions whose medicine is unknown.
     """
@@ -225,7 +225,7 @@ class Reading:
     async def resources(
         self, asked: FhirRequest, patient: Patient, records: Sequence[str], *, are_counted: bool
     ) -> OpenedRecords:
-        """Open records of one patient for a search. If a consent limits their reads, the first ones get them."""
+        """Read records of one patient for a search. If a consent limits their reads, the first ones get them."""
         opened, stored = OpenedRecords(), list[tuple[Resource, ReadRecord]]()
 
         async def take(record: str, content: Content) -> None:
@@ -255,7 +255,7 @@ class Reading:
         newest: bool = False,
         at_once: int = 1,
     ) -> dict[str, ProblemError]:
-        """Give the content of each record to ``take``, and return why others stay closed."""
+        """Give the content of each record to ``take``, and return why others could not be read."""
         problems, purpose = dict[str, ProblemError](), asked.headers.get(PURPOSE_HEADER, "")
         request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
         groups = [request(records=tuple(records[at : at + READS_MAX])) for at in range(0, len(records), READS_MAX)]
@@ -286,7 +286,7 @@ class Reading:
     async def _with_medicines(
         self, asked: FhirRequest, patient: Patient, resources: Sequence[Resource]
     ) -> list[Resource]:
-        """Put Medications that are records of their own into resources. One that stays closed stays a reference."""
+        """Inline the Medications that are separate records. One that cannot be read stays a reference."""
         medicines = dict[str, Resource]()
 
         async def take(record: str, content: Content) -> None:
@@ -348,7 +348,7 @@ async def _resource_in(asked: FhirRequest, content: Content) -> Resource:
 
 
 def _stored_resource(content: bytes) -> Resource:
-    """Return the resource that a content is, in JSON or in XML; empty if it is none."""
+    """Parse a content as a FHIR resource in JSON or XML; empty if it is not one."""
     try:
         return read_resource(write_json(json_of_xml(content) or {}) if is_markup(content) else content)
     except ProblemError:
@@ -454,18 +454,18 @@ def _decrypt(key: bytes, sealed: bytes, commitment: bytes) -> bytes:
 
 
 async def _confirm(asked: FhirRequest, received: Sequence[ReadRecord]) -> None:
-    """Tell the node which records have come intact, unless it has checked that itself. It tells the ledger."""
+    """Tell the node which records arrived intact, unless it has checked that itself. It tells the ledger."""
     accesses = tuple(each.permit.access for each in received if each.permit.is_new and not each.is_confirmed)
     try:
         if accesses:
             await asked.post(RECEIVED, Json, Accesses(accesses=accesses), wait="false")
     except ProblemError as problem:
         # The trail has the read, so the clinician gets the record all the same.
-        log.warning("the ledger was not told that a record has come: %s", problem)
+        log.warning("could not confirm the receipt of a record on the ledger: %s", problem)
 
 
 async def _document_of(asked: FhirRequest, content: Content) -> tuple[bytes | tuple[Pieces, int], str]:
-    """Like ``document_in``. Of a large document, return the pieces and the length."""
+    """Like ``document_in``. Of a large document, return the chunks and the length."""
     if content.large is None:
         return await with_thread(content.data, document_in, content.data)
     if attachment := _only_attachment(await with_thread(content.data, _stored_resource, content.data)):
@@ -502,12 +502,12 @@ def _only_attachment(resource: Resource) -> Json | None:
 
 
 def _a(kind: object) -> str:
-    return f"of type {kind}" if kind else "no FHIR resource"
+    return f"of type {kind}" if kind else "not a FHIR resource"
 
 
 # --- Operations -------------------------------------------------------------------------------------------------------
 # They get the right to read: request a permit, open or agree to an emergency, declare a treatment. Each only
-# passes the request to the node, so emergencies and treatments need no files of their own in the gateway.
+# passes the request to the node, so emergencies and treatments need no modules of their own in the gateway.
 
 _OF_REFUSED = ("patient", "practitioner", "actor_name", "actor_role", "member", "hospital", "reason", "why", "time")
 
@@ -580,7 +580,7 @@ def _said(asked: FhirRequest, *names: str, optional: tuple[str, ...] = ()) -> di
         found[str(each.get("name"))] = values[0].strip() if values and isinstance(values[0], str) else ""
     known = (*names, *optional)
     if unknown := sorted(found.keys() - set(known)):
-        raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)}: only {', '.join(known)} are parameters")
+        raise ProblemError(400, "fhir.not_enforced", f"{', '.join(unknown)}: unknown; use {', '.join(known)}")
     if missing := [name for name in names if not found.get(name)]:
         detail = f"{', '.join(missing)} is missing; give {' and '.join(names)} as valueCode or valueString"
         raise ProblemError(400, "request.invalid", detail, field=missing[0])

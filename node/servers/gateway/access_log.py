@@ -1,4 +1,4 @@
-"""Passes the AuditEvents of the hospital's programs to the node, for the hospital's own access log."""
+"""Passes the AuditEvents of the hospital's service clients to the node, for the hospital's access log."""
 
 from http import HTTPStatus
 
@@ -55,7 +55,9 @@ def has_only_events(body: bytes, media_type: str) -> bool:
 async def take_events(asked: FhirRequest) -> Response:
     """Add one AuditEvent, a Bundle or NDJSON to the access log. Only a transaction is refused as a whole."""
     if asked.who.is_person:
-        raise ProblemError(403, "token.scope", "only a program with the scope system/AuditEvent.c may send events")
+        raise ProblemError(
+            403, "token.scope", "only a service client with the scope system/AuditEvent.c may send events"
+        )
     answer = await asked.node.send(asked.token, "POST", EVENTS, None, asked.body, "application/octet-stream")
     if answer.status >= 300:
         raise refusal(answer)

@@ -64,7 +64,7 @@ log = logging.getLogger("caretrace.gateway")
 
 REFRESH_S = 60
 HOLDERS_S = 30
-"""How long the gateway remembers whose a token is, for requests in which the node checks the token again."""
+"""How long the gateway caches a token's identity, for requests in which the node checks the token again."""
 REQUESTS_MAX = 512
 BODY_BYTES_MAX = 64 << 20
 _NEW_EVENTS = RequestTarget("AuditEvent", "create")
@@ -84,7 +84,7 @@ _REQUESTS: Mapping[Interaction, str] = {
 
 
 def interactions(reading: Reading, consents: Consents) -> dict[Route, Handler]:
-    """Declare the FHIR interactions. ``supported`` has their scopes, and ``{type}`` is any type of record."""
+    """Declare the FHIR interactions. ``capabilities`` has their scopes, and ``{type}`` is any type of record."""
 
     def fhir(name: str, reveals: Reveals, body: Body = _PARAMETERS) -> Route:
         return Route(name, reveals=reveals, tokens=True, body=body)
@@ -121,7 +121,7 @@ def interactions(reading: Reading, consents: Consents) -> dict[Route, Handler]:
 
 
 class Gateway(Entrance):
-    """An ASGI app that answers FHIR R4 requests with data from a node. It is the entrance of its own gate."""
+    """An ASGI app that answers FHIR R4 requests with data from a node. It is its own authenticator."""
 
     def __init__(self, node: TokenSocket, consents: Consents, folder: Path, wall_ms: Callable[[], int]) -> None:
         """Ask ``node`` with each caller's token. Large records pass through ``folder``.
@@ -160,7 +160,7 @@ class Gateway(Entrance):
         raise DeclarationError(f"{names[0]} has no declaration")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request. Refusals are OperationOutcomes."""
+        """Handle one request. Refusals are OperationOutcomes."""
 
         async def without_body(message: Message) -> None:
             await send({**message, "body": b""} if "body" in message else message)  # The header keeps its length.
@@ -213,7 +213,7 @@ class Gateway(Entrance):
         yield
 
     async def _holder(self, token: str, wanted: RequestTarget) -> Who:
-        """Return whose a token is. Reading or storing one record takes the token to the node anyway."""
+        """Return a token's identity. Reading or storing one record takes the token to the node anyway."""
         now_ms = self._wall_ms()
         if not 0 <= now_ms - self._holders_since_ms < HOLDERS_S * 1000:
             self._holders, self._holders_since_ms = {}, now_ms
@@ -242,7 +242,7 @@ class Gateway(Entrance):
         if problem.status == 401 or problem.code == "token.scope":
             realm = self._about[0].fhir_url if self._about else "CareTrace"
             challenge = f'Bearer realm="{realm}"'
-            # RFC 6750: without a token, the answer names no error.
+            # RFC 6750: without a token, the response names no error.
             if problem.code != "token.missing":
                 challenge += f', error="{"invalid_token" if problem.status == 401 else "insufficient_scope"}"'
             response.headers["www-authenticate"] = challenge
@@ -266,7 +266,7 @@ class Gateway(Entrance):
 
     @route("POST /services/token", reveals=Reveals.NOTHING, anybody=True, body=routes.FORM)
     async def _token(self, request: Request) -> Response:
-        """Forward a program's request for a token. Attack: a gateway that issued tokens could issue any to itself."""
+        """Forward a service client's token request. Attack: a gateway that issued tokens could issue any to itself."""
         body, media_type = await request.body(), request.headers.get("content-type", "")
         answer = await self._node.send("", "POST", TOKEN, None, body, media_type)
         kept = {name: value for name, value in answer.headers.items() if name == "retry-after"}
@@ -343,7 +343,7 @@ def _check_accepted(request: Request, *, is_document: bool) -> None:
         return
     accepted = request.headers.get("accept", "")
     if not any(is_offered(each) or (is_document and "fhir+" not in each.lower()) for each in accepted.split(",")):
-        detail = f"{accepted[:100]}: answers are FHIR R4 in JSON: application/fhir+json"
+        detail = f"{accepted[:100]}: responses are FHIR R4 in JSON: application/fhir+json"
         raise ProblemError(406, "http.not_acceptable", detail)
 
 
@@ -393,7 +393,7 @@ _SIGN_ON = "sso-openid-connect"
 
 
 def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[str, Any]:
-    """Return SMART's discovery document: people get tokens from the hospital's provider, and programs from the node.
+    """Return SMART's discovery document: people get tokens from the hospital's provider, services from the node.
 
     Raises:
         ProblemError: the hospital has no provider, or it does not answer.
@@ -410,10 +410,10 @@ def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[st
             "capabilities": ["client-confidential-asymmetric", "permission-v1", "permission-v2"],
         }
     if not about.issuer:
-        hint = f"{about.programs_url}/.well-known/smart-configuration says where programs get tokens"
+        hint = f"{about.programs_url}/.well-known/smart-configuration says where service clients get tokens"
         raise ProblemError(404, "fhir.not_supported", "people cannot log in at this hospital", hint=hint)
     if not {"authorization_endpoint", "token_endpoint"} <= about.provider.keys():
-        detail = f"the hospital's provider does not say where to log in: {about.issuer}"
+        detail = f"the identity provider has not published its login endpoints: {about.issuer}"
         raise ProblemError(503, "provider.unreachable", detail, retry_after_s=_PROVIDER_AGAIN_S)
     methods = [
         each for each in _CLIENT_METHODS if each in _listed(about.provider, "token_endpoint_auth_methods_supported")

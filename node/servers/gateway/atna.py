@@ -1,8 +1,8 @@
 """Receives ATNA messages as syslog over TLS (RFC 5425), and passes them to the node for the hospital's access log.
 
-Syslog has no acknowledgements, so a sender never sends again. Messages therefore wait on the disk until the node has
-stored them. They are sealed to the member's public key, so a thief of the gateway's disk cannot read them. The node
-also learns of each time in which messages may have been lost.
+Syslog has no acknowledgements, so a sender never retries. Messages are therefore spooled on disk until the node has
+stored them. They are encrypted for the member's public key, so a thief of the gateway's disk cannot read them. The node
+also learns of each period in which messages may have been lost.
 """
 
 import logging
@@ -57,7 +57,7 @@ _PLAIN = "SELECT number, message FROM messages WHERE NOT is_sealed AND number > 
 
 
 def _add_sealing(file: sqlite3.Connection) -> None:
-    """``member`` has one row, from when the node has first answered and all earlier messages were sealed."""
+    """``member`` has one row, from when the node has first answered and all earlier messages were encrypted."""
     file.execute("ALTER TABLE messages ADD COLUMN is_sealed INTEGER NOT NULL DEFAULT 0")
     file.execute("CREATE TABLE member (id INTEGER PRIMARY KEY, key BLOB NOT NULL)")
 
@@ -108,11 +108,11 @@ class Spool:
 
     @property
     def has_key(self) -> bool:
-        """Whether new messages are sealed."""
+        """Whether new messages are encrypted."""
         return bool(self._key)
 
     def seal_to(self, key: bytes) -> None:
-        """Seal new messages to the member's key, and also those that came before the gateway knew one."""
+        """Encrypt new messages for the member's key, and also those that came before the gateway knew one."""
         with self._lock:
             if key == self._key:
                 return
@@ -155,7 +155,7 @@ class Spool:
             self._bytes[client] += sum(map(len, stored))
 
     def oldest(self, client: str) -> tuple[list[int], Messages]:
-        """Return a client's oldest messages, and their numbers."""
+        """Return a client's oldest messages, and their row ids."""
         numbers, found, size = list[int](), Messages(client.split("\n"), []), 0
         query = "SELECT number, message, is_sealed FROM messages WHERE client = ? ORDER BY number LIMIT ?"
         with self._lock:
@@ -191,7 +191,7 @@ class Spool:
             self._file.execute("INSERT INTO gaps VALUES (?, ?, ?, ?)", (client, gap.from_ms, gap.to_ms, gap.cause))
 
     def gaps(self) -> list[tuple[int, GapReport]]:
-        """Return the gaps that the node does not have yet, each with its number."""
+        """Return the gaps that the node does not have yet, each with its row id."""
         with self._lock:
             rows = self._file.execute("SELECT rowid, * FROM gaps").fetchall()
         return [(number, GapReport(client.splitlines(), Gap(*gap))) for number, client, *gap in rows]
@@ -227,7 +227,7 @@ class _Sender:
         return "\n".join(_names_in(self._stream.getpeercert()))
 
     async def say_goodbye(self, stop: trio.Event) -> None:
-        """Once ``stop`` is set, close the direction to the client. A sender that looks at it then closes its own.
+        """Once ``stop`` is set, half-close the connection. A sender that notices then closes its side.
 
         Do not end TLS first: rsyslog takes a connection with unread bytes for an open one.
         """
@@ -238,10 +238,10 @@ class _Sender:
             await self._plain.send_eof()
 
     async def receive(self) -> bytes:
-        """Return the next bytes; none if the client has closed, or is quiet after the goodbye.
+        """Return the next bytes; none if the client has closed, or is quiet after the half-close.
 
         Raises:
-            trio.TooSlowError: the client still sends, although the time after the goodbye is over.
+            trio.TooSlowError: the client still sends, although the grace period is over.
         """
         if trio.current_time() > self._closes_at:
             raise trio.TooSlowError
@@ -413,7 +413,7 @@ class Syslog:
                 try:
                     await self._send_oldest(client)
                 except (ProblemError, sqlite3.Error) as error:
-                    log.warning("ATNA messages of %r wait, and are sent again: %s", client, error)
+                    log.warning("ATNA messages from %r could not be forwarded to the node; retrying: %s", client, error)
                     retry_at[client] = trio.current_time() + RETRY_S
             if not due:
                 with trio.move_on_after(RETRY_S):
@@ -436,7 +436,7 @@ class Syslog:
                 await self._node.ask("", "POST", GAPS, object, body=report)
                 await trio.to_thread.run_sync(self._spool.remove_gap, number)
             except (ProblemError, sqlite3.Error) as error:
-                log.warning("the note of a gap in ATNA messages waits, and is sent again: %s", error)
+                log.warning("a gap in ATNA messages could not be reported to the node; retrying: %s", error)
                 are_sent = False
         return are_sent
 

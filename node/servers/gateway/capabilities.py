@@ -69,7 +69,7 @@ _OF_SEARCHES = (
     "An OperationOutcome with the code incomplete names records that could not be searched, such as CDA documents."
 )
 _NOTES = {
-    (DOCUMENT, "category"): "a letter's own categories, and those under which the record is filed",
+    (DOCUMENT, "category"): "a letter's own categories, and those under which the record is classified",
     (DOCUMENT, "type"): "also matches the categories",
     (DOCUMENT, "date"): "a letter's own date; for other records, when they were added",
 }
@@ -88,9 +88,9 @@ def _searched(kind: str, says: str) -> Capability:
 _SPECIAL: dict[str, Capability] = {
     "Patient": Capability(
         ("create", "read", "update", "search-type"),
-        {"identifier": Parameter("token", "a number of this hospital, or a DID"), "_id": Parameter("token")},
-        "Links the hospital's number of a patient to their DID. The node keeps the identifiers, name, birth date "
-        "and address, and returns only the identifiers. A conditional update with another DID moves the number and "
+        {"identifier": Parameter("token", "an MRN of this hospital, or a DID"), "_id": Parameter("token")},
+        "Links a patient's MRN to their DID. The node keeps the identifiers, name, birth date "
+        "and address, and returns only the identifiers. A conditional update with another DID moves the MRN and "
         "its records to that patient.",
         operations={
             "break-the-glass": Operation(
@@ -101,7 +101,7 @@ _SPECIAL: dict[str, Capability] = {
             ),
             "declare-treatment": Operation(
                 "Declares or prolongs this hospital's treatment of the patient, so that its clinicians can read "
-                "without a consent. Requires the parameters reason and end; start is optional. It is for programs "
+                "without a consent. Requires the parameters reason and end; start is optional. It is for clients "
                 "with the scope __declare-treatments, on networks that have voted for this rule.",
                 "read",
             ),
@@ -124,7 +124,7 @@ _SPECIAL: dict[str, Capability] = {
     **{kind: _searched(kind, _OF_SEARCHES) for kind in TOKENS},
     DOCUMENT: _searched(
         DOCUMENT,
-        "All records of a patient that the caller may read, of any type, the last added first. Letters are opened for "
+        "All records of a patient that the caller may read, of any type, the last added first. Letters are read for "
         "their title, author, type and date, so they appear in the patient's trail. The document itself is a Binary. "
         "Each version has an id of its own. The status is superseded once there is a correction. Erased records are "
         "left out.",
@@ -143,7 +143,7 @@ _SPECIAL: dict[str, Capability] = {
     "Consent": Capability(
         ("create", "read", "search-type"),
         {"patient": _PATIENT, "status": Parameter("token", "proposed, active or inactive")},
-        "A new Consent is a draft (proposed) until its patient signs it. Clinicians see drafts, programs all consents.",
+        "A new Consent is a draft (proposed) until its patient signs it. Clinicians see drafts, services all consents.",
     ),
     "AuditEvent": Capability(
         ("create", "read", "search-type"),
@@ -162,8 +162,8 @@ _SPECIAL: dict[str, Capability] = {
             "agent-name": Parameter("string"),
             "site": Parameter("token"),
         },
-        "Clinicians see their own actions. Audit programs see the events that concern their hospital. The oldest "
-        "comes first. A program creates events for the hospital's own access log: one, a Bundle or NDJSON, also in "
+        "Clinicians see their own actions. Audit clients see the events that concern their hospital. The oldest "
+        "comes first. A service client creates events for the hospital's access log: one, a Bundle or NDJSON, also in "
         "XML. These cannot be read here.",
         orders=("date", "-date", "_lastUpdated", "-_lastUpdated"),
     ),

@@ -1,6 +1,6 @@
 """Consents: drafts that patients have not signed yet, and the signed ones on the ledger.
 
-``supported`` declares the search parameters. ``node.servers.api.fhir`` answers for the signed consents.
+``capabilities`` declares the search parameters. ``node.servers.api.fhir`` serves the signed consents.
 """
 
 from html import escape

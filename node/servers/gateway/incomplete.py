@@ -1,4 +1,4 @@
-"""Collects what a search lacks, and writes it into the Bundle (docs/spec/gateway.md, Incomplete results)."""
+"""Collects the gaps in a search, and writes them into the Bundle (docs/spec/gateway.md, Incomplete results)."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -29,7 +29,7 @@ _CAUSES = {
 
 
 def is_left_out(problem: ProblemError) -> bool:
-    """Tell whether a refused record may be left out in silence. Every other refusal is a gap, also an unknown one."""
+    """Tell whether a refused record may be omitted silently. Every other refusal is a gap, also an unknown one."""
     return problem.code == _ERASED or problem.code in _NOT_PERMITTED
 
 
@@ -46,7 +46,7 @@ class SearchGaps:
     """The gaps of one search: one for each hospital and code.
 
     Attributes:
-        refusal: the error to answer with if the search has found nothing.
+        refusal: the error to return if the search has found nothing.
         is_counted: the matches can be counted, although something is missing.
     """
 

@@ -1,8 +1,8 @@
 """Passes large records on without holding them in memory.
 
 The ciphertext goes to a temporary file, and is checked against the ledger's commitment before the client gets a byte.
-The rest of the gateway sees an outline, in which a short mark stands for each attachment. When the response is sent,
-each mark is replaced by its text, which is decrypted piece by piece.
+The rest of the gateway sees an outline, in which a placeholder stands for each attachment. When the response is sent,
+each placeholder ("mark") is replaced by its text, which is decrypted chunk by chunk.
 """
 
 import json
@@ -25,7 +25,7 @@ from node.formats.fhir.file_formats import is_markup, may_be_json
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, StreamedResponse, Write
 
 WHOLE_BYTES_MAX = 1 << 20
-"""Up to this size, a record is opened in memory."""
+"""Up to this size, a record is decrypted in memory."""
 OUTLINE_BYTES_MAX = 2 << 20
 HEAD_BYTES = 64 * 1024
 """Shorter attachments stay in the outline."""
@@ -96,7 +96,7 @@ class _Outliner:
 class LargeRecord(NamedTuple):
     """A checked content that is not in memory.
 
-    ``outline`` is JSON with marks, or else the beginning of a file that is no resource.
+    ``outline`` is JSON with placeholders, or else the beginning of a file that is not a resource.
     """
 
     outline: bytes
@@ -105,7 +105,7 @@ class LargeRecord(NamedTuple):
     close: Callable[[], None]
 
     def close_unless_in(self, shown: bytes) -> None:
-        """Remove the file now, unless JSON that will be sent has a mark. A search may open many records."""
+        """Remove the file now, unless JSON that will be sent has a placeholder. A search may read many records."""
         if not _MARK.search(shown):
             self.close()
 
@@ -188,7 +188,7 @@ class LargeRecords:
             self._texts |= {mark: partial(_text, pieces, *span) for mark, span in download.outliner.spans.items()}
             return LargeRecord(outline, pieces, download.size_bytes, download.file.close)
         if download.size_bytes > LOADED_BYTES_MAX:
-            detail = f"a resource in XML, or without large attachments, may have {LOADED_BYTES_MAX} bytes"
+            detail = f"a resource in XML, or without large attachments, may have at most {LOADED_BYTES_MAX} bytes"
             raise ProblemError(413, "record.too_large", detail, hint="read it with: caretrace record get")
         return await trio.to_thread.run_sync(b"".join, pieces())
 
@@ -196,17 +196,17 @@ class LargeRecords:
         return self._files.enter_context(TemporaryFile(dir=self._folder))
 
     def attachment(self, data: str) -> Pieces | None:
-        """Return the file that a mark stands for; None if ``data`` is no mark. It raises ValueError if not base64."""
+        """Return the attachment for a placeholder, or None for other ``data``. Invalid base64 raises ValueError."""
         text = self._texts.get(data)
         return text and partial(_from_base64, text)
 
     def as_base64(self, pieces: Pieces) -> str:
-        """Return a mark that stands for a content in base64."""
+        """Return a placeholder for a content in base64."""
         self._texts[mark := _new_mark()] = partial(_to_base64, pieces)
         return mark
 
     async def completed(self, response: Response) -> Response:
-        """Replace the marks in a response.
+        """Replace the placeholders in a response.
 
         Raises:
             ProblemError: an attachment is not valid JSON.
@@ -233,7 +233,7 @@ async def length_of(pieces: Pieces) -> int:
 
 
 def streamed(pieces: Pieces, size_bytes: int, headers: dict[str, str], status: int = 200) -> Response:
-    """Return a response that sends a content piece by piece. ``headers`` must have its type."""
+    """Return a response that sends a content in chunks. ``headers`` must have its type."""
 
     async def produce(write: Write) -> None:
         rest = pieces()
@@ -244,7 +244,7 @@ def streamed(pieces: Pieces, size_bytes: int, headers: dict[str, str], status: i
 
 
 def _new_mark() -> str:
-    """Attack: a record's text has a mark, and gets another record's attachment. So marks cannot be guessed."""
+    """Return a random placeholder. Attack: a record contains one, to get another record's attachment."""
     return f"attachment-{token_hex(16)}"
 
 
@@ -254,7 +254,7 @@ def _disk_problems() -> Iterator[None]:
         yield
     except OSError as error:
         detail = f"the gateway cannot keep a large record in its folder: {error.strerror}"
-        raise ProblemError(503, "disk.failed", detail, hint="look at its disk", retry_after_s=RETRY_AFTER_S) from None
+        raise ProblemError(503, "disk.failed", detail, hint="check its disk", retry_after_s=RETRY_AFTER_S) from None
 
 
 def _decrypted(opened: IO[bytes], key: bytes, commitment: bytes) -> Iterator[bytes]:
@@ -285,7 +285,7 @@ def _to_base64(pieces: Pieces) -> Iterator[bytes]:
 
 
 def _in_multiples(pieces: Iterable[bytes], unit: int) -> Iterator[bytes]:
-    """Cut pieces again, so that all but the last have a multiple of ``unit`` bytes."""
+    """Split chunks again, so that all but the last have a multiple of ``unit`` bytes."""
     rest = b""
     for piece in pieces:
         rest += piece

@@ -1,4 +1,4 @@
-"""Puts the medicine into a prescription that only refers to it, so that every answer names it.
+"""Puts the medicine into a prescription that only refers to it, so that every response names it.
 
 Earlier releases have stored a prescription and its Medication as two records, and so does a later delivery of one.
 """

@@ -1,6 +1,6 @@
-"""Finds, reads, creates and updates Patients, and moves a hospital number from one patient to another.
+"""Finds, reads, creates and updates Patients, and moves an MRN from one patient to another.
 
-Callers name patients by the hospital's own numbers. The node stores the DID for each number, encrypted.
+Callers identify patients by MRN. The node stores the DID for each MRN, encrypted.
 """
 
 import re
@@ -49,10 +49,10 @@ _BY_NUMBER = "Patient?identifier="
 
 
 class Patient(msgspec.Struct, frozen=True):
-    """A patient of this hospital: DID, id of the Patient resource, and numbers (``system|value``).
+    """A patient of this hospital: DID, id of the Patient resource, and MRNs (``numbers``, as ``system|value``).
 
-    ``named_by`` are the numbers by which a new record names the patient. If such a link is wrong, the record moves.
-    If the patient ``is_remembered`` from an earlier request, the node must check id and numbers again.
+    ``named_by`` are the MRNs by which a new record names the patient. If such a link is wrong, the record moves.
+    If the patient ``is_remembered`` from an earlier request, the node must check id and MRNs again.
     """
 
     patient: str
@@ -62,7 +62,7 @@ class Patient(msgspec.Struct, frozen=True):
     is_remembered: bool = False
 
     def named(self, numbers: Sequence[str]) -> "Patient":
-        """Return the patient as named by those of these numbers that are theirs."""
+        """Return a copy whose ``named_by`` has those of these MRNs that are the patient's."""
         own = [each for each in numbers if each in self.numbers and not each.startswith("|")]
         return msgspec.structs.replace(self, named_by=tuple(own[:_NUMBERS_MAX]))
 
@@ -84,7 +84,7 @@ class Patient(msgspec.Struct, frozen=True):
 
 
 class _NumberMove(msgspec.Struct, frozen=True):
-    """What happened to the records of a number that was moved."""
+    """What happened to the records of an MRN that was moved."""
 
     moved: tuple[Json, ...] = ()
     refused: tuple[Json, ...] = ()
@@ -103,7 +103,7 @@ async def find_patient(asked: FhirRequest, **known_by: str | Sequence[str]) -> P
 
 
 async def patient_of(asked: FhirRequest, named: Any) -> Patient:
-    """Return the patient that a Reference names by a Patient of this server, a number of this hospital, or a DID.
+    """Return the patient that a Reference names by a Patient of this server, an MRN, or a DID.
 
     Raises:
         ProblemError: this hospital does not know the patient.
@@ -111,12 +111,12 @@ async def patient_of(asked: FhirRequest, named: Any) -> Patient:
     reference = named if isinstance(named, dict) else {}
     found, text = await _patient_of(asked, reference), str(reference.get("reference", ""))
     by_number = found.named([*identifiers_of(reference), unquote(text.partition(_BY_NUMBER)[2])])
-    # The id of a Patient stands for all of its numbers.
+    # The id of a Patient stands for all of its MRNs.
     return found.named(found.numbers) if found.id and found.id in text and not by_number.named_by else by_number
 
 
 class RecentPatients:
-    """Remembers whom the references of single resources have named, so that a POST takes one request to the node."""
+    """Caches the patients that single resources refer to, so that a POST takes one request to the node."""
 
     def __init__(self) -> None:
         """Begin empty."""
@@ -140,7 +140,7 @@ class RecentPatients:
     async def _look_up(self, asked: FhirRequest, named: Any, key: bytes) -> Patient:
         self._patients.pop(key, None)
         found = await patient_of(asked, named)
-        # With both, the answer also depends on other patients' numbers, which the node does not check again.
+        # With both, the result also depends on other patients' MRNs, which the node does not check again.
         has_both = "reference" in named and "identifier" in named
         if found.named_by and not has_both:
             self._patients[key] = found
@@ -207,7 +207,7 @@ async def _by_reference(asked: FhirRequest, text: str) -> Patient:
 async def _find_referenced(asked: FhirRequest, text: str) -> Patient | None:
     if is_did(text):
         return await _by_did(asked, text)
-    # The server has two addresses, one for people and one for programs.
+    # The server has two addresses, one for people and one for service clients.
     local = text.removeprefix(f"{asked.about.fhir_url}/").removeprefix(f"{asked.about.programs_url}/")
     if local.startswith(_BY_NUMBER):
         return await _by_number(asked, unquote(local.removeprefix(_BY_NUMBER)))
@@ -237,20 +237,20 @@ def _with_system(number: str) -> str:
 def _known(found: Patient | None, said: str) -> Patient:
     if found is None:
         detail = f"{said[:200]}: this hospital has no DID for this patient"
-        hint = "create the Patient with the hospital's number and the DID, which the patient shows at the desk"
+        hint = "create the Patient with the MRN and the DID, which the patient shows at the desk"
         raise ProblemError(422, "patient.unknown", detail, hint=hint)
     return found
 
 
 async def create_patient(asked: FhirRequest) -> Response:
-    """Store which DID a number of this hospital belongs to."""
+    """Store which DID an MRN of this hospital belongs to."""
     resource = read_resource(asked.body, "Patient")
     _require_number_and_did(resource)
     return created(asked, (await _identify(asked, [resource], may_link=True)).resource, 201)
 
 
 async def update_patient(asked: FhirRequest) -> Response:
-    """Store the numbers of a Patient. If the number in the condition has another DID, move it and its records."""
+    """Store the MRNs of a Patient. If the MRN in the condition has another DID, move it and its records."""
     resource = read_resource(asked.body, "Patient")
     numbers = identifiers_of(resource)
     did, number = did_in(numbers), "" if asked.id else _condition(asked, numbers)
@@ -264,7 +264,7 @@ async def update_patient(asked: FhirRequest) -> Response:
         resource = resource | {"identifier": [*objects_in(resource, "identifier"), *known.resource["identifier"][-1:]]}
     is_move = bool(known and did and did != known.patient)
     moved = _NumberMove()
-    # Also if the DID is right already: an earlier request may have moved the number, but not all of its records.
+    # Also if the DID is right already: an earlier request may have moved the MRN, but not all of its records.
     if known and did and _without_did([number]) and not asked.id and (is_move or not asked.who.is_person):
         moved = await _move(asked, did, await _moving_numbers(asked, known, did, [number, *numbers]))
     if is_move or moved.moved:
@@ -287,7 +287,7 @@ def _condition(asked: FhirRequest, numbers: Sequence[str]) -> str:
 
 
 async def _moving_numbers(asked: FhirRequest, known: Patient, did: str, numbers: Sequence[str]) -> list[str]:
-    """Return those of a Patient's numbers that belong to the patient who is known by the first one."""
+    """Return those of a Patient's MRNs that belong to the patient who is known by the first one."""
     owners = {each: await _identified(asked, each) for each in _without_did(numbers)}
     if {*owners.values()} - {None, known.patient, did}:
         detail = "this hospital knows a third patient by one of these identifiers"
@@ -296,7 +296,7 @@ async def _moving_numbers(asked: FhirRequest, known: Patient, did: str, numbers:
 
 
 async def _move(asked: FhirRequest, did: str, numbers: Sequence[str]) -> _NumberMove:
-    """Give numbers to a patient, and wait until the records that came by them have moved."""
+    """Move MRNs to a patient, and wait until the records that came with them have moved."""
     reason = asked.headers.get(_REASON, "").strip() or "the Patient was updated with another DID"
     wish, moved = {"numbers": numbers, "patient": did, "reason": reason, "only": True}, list[Json]()
     while True:
@@ -308,9 +308,9 @@ async def _move(asked: FhirRequest, did: str, numbers: Sequence[str]) -> _Number
 
 def _require_number_and_did(resource: Resource) -> None:
     numbers = identifiers_of(resource)
-    # After a merge, one of the numbers is known, and gives the DID.
+    # After a merge, one of the MRNs is known, and gives the DID.
     if not _without_did(numbers) or not (did_in(numbers) or merged_with(resource)):
-        detail = f"give the hospital's number and the patient's DID, an identifier with the system {URI_SYSTEM}"
+        detail = f"give the MRN and the patient's DID, an identifier with the system {URI_SYSTEM}"
         raise ProblemError(422, "patient.unknown", detail, field="identifier")
 
 
@@ -318,7 +318,7 @@ async def patients_of_entries(asked: FhirRequest, entries: Sequence[tuple[Resour
     """Return the patient of each Patient in a Bundle, which is given with its addresses. Merged ones are one person.
 
     Raises:
-        ProblemError: a patient is unknown, or the numbers are another person's.
+        ProblemError: a patient is unknown, or the MRNs are another person's.
     """
     found: dict[int, Patient] = {}
     for places in same_people(entries):
@@ -330,7 +330,7 @@ async def patients_of_entries(asked: FhirRequest, entries: Sequence[tuple[Resour
 async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link: bool) -> Patient:
     """Return the patient that Patient resources are about, and store what is new of them.
 
-    New numbers are stored only beside a DID or after a merge. The DID confirms them: the patient has shown it.
+    New MRNs are stored only beside a DID or after a merge. The DID confirms them: the patient has shown it.
     """
     merged = [f"{system}|{value}" for each in people for system, value in sorted(merged_numbers(each))]
     shared = {f"{system}|{value}" for each in people for system, value in shared_numbers(each)}
@@ -343,7 +343,7 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
     dids = {each.patient for each in by_id if each} | {named for each in numbers if (named := did_in([each]))}
     if len(dids) > 1:
         detail = "the Patient has two DIDs, or is merged with one that has another DID"
-        hint = "move each number to the DID that the patient uses: PUT Patient?identifier=…"
+        hint = "move each MRN to the DID that the patient uses: PUT Patient?identifier=…"
         raise ProblemError(409, "patient.another", detail, field="identifier", hint=hint)
     if did and is_linked:
         await _require_registered(asked, did)
@@ -357,8 +357,8 @@ async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link:
             asked, people, patient=patient.patient, number=own, keep="true", confirmed=str(bool(did)).lower()
         )
         if {*own} <= {*compared.get("ignored", ())}:
-            detail = f"{', '.join(own)[:200]}: these numbers identify nobody at this hospital"
-            hint = "give the number of a system in the setting patient_identifier_systems, and no placeholder"
+            detail = f"{', '.join(own)[:200]}: this hospital does not accept these identifiers as MRNs"
+            hint = "give an MRN of a system in the setting patient_identifier_systems, and no placeholder"
             raise ProblemError(422, "patient.unknown", detail, field="identifier", hint=hint)
         return (await _by_did(asked, patient.patient)).named(own)
     patient = patient.named(own)
@@ -376,7 +376,7 @@ async def _compare(asked: FhirRequest, people: Sequence[Resource], **query: obje
     except ProblemError as problem:
         if problem.code != "patient.unconfirmed":
             raise
-        hint = "if it is the same person, a program that may create Patients sends it with X-CareTrace-Confirm: true"
+        hint = "if it is the same person, a client that may create Patients can send it with X-CareTrace-Confirm: true"
         raise ProblemError(409, problem.code, problem.detail, field="identifier", hint=hint) from None
 
 
@@ -409,7 +409,7 @@ async def read_patient(asked: FhirRequest) -> Response:
 
 
 async def search_patients(asked: FhirRequest) -> Response:
-    """Find patients by their numbers, or by the ids of the resources."""
+    """Find patients by their MRNs, or by the ids of the resources."""
     numbers, ids = asked.search.any_of("identifier"), asked.search.any_of("_id")
     if not numbers and not ids:
         raise ProblemError(400, "fhir.not_enforced", "give an identifier: patients are not listed", field="identifier")

@@ -1,6 +1,6 @@
 """Stores resources as records of their patients: one at a time, or those of a transaction or a batch.
 
-The node files each one by its content. It recognises resources that it already has, and corrections of earlier ones.
+The node classifies each one by its content. It recognises resources that it already has, and their corrections.
 """
 
 import re
@@ -74,7 +74,7 @@ from node.servers.gateway.requests import (
 from node.servers.gateway.token_socket import AT_ONCE_MAX, WRITES_AT_ONCE_MAX, Answer, Query, decoded, refusal
 
 # --- Which record a write is meant for --------------------------------------------------------------------------------
-# Its address, its conditions and the resource's id say this.
+# Its URL, its conditions and the resource's id say this.
 
 IF_MATCH, IF_NONE_EXIST, NEW = "if-match", "if-none-exist", "x-caretrace-new"
 _VERSION = re.compile(r'(?:W/)?"?([1-9][0-9]{0,8})"?')
@@ -88,7 +88,7 @@ class Write(NamedTuple):
         identifier: the condition of a create or an update, as ``SYSTEM|VALUE``.
         record: the id of this server (r-…) in the address, or in the resource of a conditional update.
         if_version: the version that the sender expects; 0 for any.
-        is_new: the sender answers the node's question: this is a new record.
+        is_new: the sender states that this is a new record, although it resembles another.
     """
 
     put: Literal["", "id", "identifier"] = ""
@@ -126,14 +126,14 @@ def _read_update(resource: Resource, name: str, query: Sequence[tuple[str, str]]
     if query:
         raise ProblemError(400, "fhir.not_enforced", "an update has an id or a condition, not both")
     is_of_server = bool(RECORD_ID.fullmatch(name))
-    # A sender who answers a question keeps its own id in the resource, so that the node knows it next time.
+    # A sender who resolves an ambiguity keeps its own id in the resource, so the node knows it next time.
     if stated != name and (not is_of_server or RECORD_ID.fullmatch(stated)):
         raise ProblemError(400, "fhir.invalid", f"the resource must have the id {name[:64]}", field=f"{kind}.id")
     return write._replace(put="id", record=name if is_of_server else "")
 
 
 def _is_said_to_be_new(header: str) -> bool:
-    """Read the header by which a sender answers that a resource is a record of its own.
+    """Read the header by which a sender states that a resource is a record of its own.
 
     Raises:
         ProblemError: it is neither true nor false.
@@ -179,7 +179,7 @@ _HOW_TO_ANSWER = (
 )
 _RESULTS = {
     "different": "is a new record",
-    "moved": "was moved here from another patient's file",
+    "moved": "was moved here from another patient's chart",
     "corrected": "is a new version",
     "withdrawn": "withdraws the record",
     "same": "was stored before",
@@ -207,7 +207,7 @@ class DepositResult(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def result(self) -> str:
-        """One word for what the resource was to its record."""
+        """One word for the resource's effect on its record."""
         return "created" if self.answer == "different" else self.answer
 
     @property
@@ -216,7 +216,7 @@ class DepositResult(msgspec.Struct, frozen=True, kw_only=True):
         return self.amends or self.moved_from
 
     def words(self, kind: str) -> str:
-        """Say what was done."""
+        """Describe what the node did with the resource."""
         said = f"{self.result}: the {kind} {_RESULTS.get(self.answer, 'is stored')}"
         return (
             said
@@ -250,7 +250,7 @@ class RefusedResourceError(ProblemError):
 
     @override
     def response(self, path: str = "") -> Response:
-        """Return an OperationOutcome with the question first, and an issue for each record."""
+        """Return an OperationOutcome with the refusal first, and an issue for each record."""
         response = super().response(path)
         if response.media_type != FHIR_MEDIA_TYPE:
             return response
@@ -288,17 +288,17 @@ class Draft:
         return str(self.resource["resourceType"])
 
     def warning(self, made: DepositResult) -> str:
-        """Say that a document is missing, was not looked into, or was not compared with its patient; else nothing."""
+        """Return a warning if a document is missing, was not analysed, or was not compared with its patient."""
         missing = ["the document itself is missing: send it in attachment.data"] if self.filed.missing else []
         uncompared = [NOT_COMPARED] if NOT_COMPARED in made.guesses else []
         return "; ".join((*missing, *filter(is_about_unread, self.filed.guesses), *uncompared))
 
     def words(self, made: DepositResult) -> str:
-        """Say what was done with it."""
+        """Describe what the node did with the resource, with any warning."""
         return "; ".join(filter(None, (made.words(self.kind), self.warning(made))))
 
     def stated(self, name: str = "") -> StatedRecord:
-        """Return it as the node takes it. Later resources of a request refer to it by ``name``."""
+        """Return the upload for the node. Later resources of a request refer to it by ``name``."""
         write, is_conditional = self.write, self.write.put == "identifier"
         identifier = write.identifier or next(iter(identifiers_of(self.resource)), "")
         return StatedRecord(
@@ -320,7 +320,7 @@ class Draft:
         )
 
     def answered(self, made: DepositResult) -> tuple[int, str, str]:
-        """Return the status of the answer, the resource's id, and the address of its version.
+        """Return the response status, the resource's id, and the URL of its version.
 
         An update keeps the id. Only documents have an id for each version, as a correction by POST has.
         """
@@ -332,7 +332,7 @@ class Draft:
 
 
 async def store_record(patients: RecentPatients, asked: FhirRequest) -> Response:
-    """Create or update a record of the resource's patient, and answer once the ledger has registered it."""
+    """Create or update a record of the resource's patient, and respond once the ledger has registered it."""
     (resource,) = await with_thread(asked.body, lambda: checked({asked.kind: read_resource(asked.body, asked.kind)}))
     if asked.interaction == "update":
         query = [pair for pair in asked.search.given if pair[0] not in OF_EVERY_READ]
@@ -559,8 +559,8 @@ class _StoredEntries(NamedTuple):
 
 
 async def transact(asked: FhirRequest) -> Response:
-    """Store the resources of a transaction or a batch, and answer once the ledger has registered them."""
-    # A large Bundle takes seconds. Use threads, so that others get their answers meanwhile.
+    """Store the resources of a transaction or a batch, and respond once the ledger has registered them."""
+    # A large Bundle takes seconds. Use threads, so that others get their responses meanwhile.
     kind, listed, labels = await trio.to_thread.run_sync(_read_bundle, asked.body)
     if kind == "batch":
         responses = await _batch(asked, dict(enumerate(listed)), labels)
@@ -615,7 +615,7 @@ async def _store_entries(asked: FhirRequest, sent: Mapping[int, object], labels:
     }
     records = [entry for entry in entries if entry.place not in people]
     order = await trio.to_thread.run_sync(_referred_first, records)
-    # In a ring, an entry refers to one that follows it. The node knows that one by its own name.
+    # In a cycle, an entry refers to one that follows it. The node knows that one by its own name.
     typed = {name: {"reference": name, "type": entry.kind} for entry in records for name in entry.names}
     drafts = await _drafts(asked, records, references, patients, labels)
     references |= typed
@@ -668,7 +668,7 @@ async def _check_groups(
 ) -> None:
     """Have the node decide about all groups before it stores the first.
 
-    With the header X-CareTrace-New, the entries about which it asks are marked as new in ``drafts``.
+    With the header X-CareTrace-New, the ambiguous entries are marked as new in ``drafts``.
 
     Raises:
         ProblemError: it would refuse an entry.
@@ -882,7 +882,7 @@ async def _drafts(
     patients: Mapping[str, Patient],
     labels: tuple[str, ...],
 ) -> dict[int, Draft]:
-    """Check every record, and decide how it is filed. Parts are filed as strictly as the whole.
+    """Check and classify every record. Parts are classified as strictly as the whole.
 
     Entries that refer to no other entry have nothing to pass on, so the node alone can classify them.
     """
@@ -919,7 +919,7 @@ def _referred_first(entries: Sequence[Entry]) -> list[Entry]:
 
 def _answered(draft: Draft, made: DepositResult) -> Json:
     status, name, versioned = draft.answered(made)
-    # Programs use the location of a create as a reference, so it has no version.
+    # Clients use the location of a create as a reference, so it has no version.
     location = versioned if draft.write.put else f"{draft.kind}/{name}"
     outcome = (
         {} if made.answer == "different" and not draft.warning(made) else {"outcome": information(draft.words(made))}

@@ -1,4 +1,4 @@
-"""Tells the node regularly that this gateway runs, and when its certificates end. The node raises the alarms."""
+"""Sends the node heartbeats with the expiry times of this gateway's certificates. The node raises the alerts."""
 
 import logging
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ async def report_regularly(node: TokenSocket, certificates: Sequence[ServerCerti
             await node.ask("", "POST", GATEWAY_REPORT, dict[str, object], body=report)
         except ProblemError as problem:
             if not has_failed:
-                log.warning("the node was not told that the gateway runs: %s", problem)
+                log.warning("could not send the gateway's heartbeat to the node: %s", problem)
             has_failed = True
         else:
             has_failed = False

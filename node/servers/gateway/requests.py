@@ -1,4 +1,4 @@
-"""What the gateway's subjects share to read a FHIR request and to write its response.
+"""What the gateway's handlers share to read a FHIR request and to write its response.
 
 ``FhirRequest`` is one request with its caller. The sections before it read and write resources, rewrite their
 references for a reader, and apply search parameters.
@@ -76,7 +76,7 @@ def read_resource(content: bytes, kind: str = "") -> Resource:
     """Read a resource that a client sent; with ``kind`` it must be of this type.
 
     Raises:
-        ProblemError: it is not a resource in JSON, or an object has a name twice, which programs read differently.
+        ProblemError: it is not a resource in JSON, or an object has a duplicate key, which parsers read differently.
     """
     try:
         found = json.loads(
@@ -239,7 +239,7 @@ class References:
         return self._logical(without_version(text)) | rest
 
     def _logical(self, text: str) -> Resource:
-        """Return a reference that no server resolves: by an identifier, and in words."""
+        """Return a reference that no server resolves: by an identifier, and a display text."""
         kind = re.split("[/?]", text)[0]
         system, _, value = unquote(text.partition("?identifier=")[2]).partition("|")
         if not system or not value:
@@ -409,7 +409,7 @@ def check_format(wanted: str) -> None:
     """
     # Many clients do not encode the + of application/fhir+json, and it arrives as a space.
     if wanted.partition(";")[0].strip().lower().replace(" ", "+") not in _FORMATS:
-        raise ProblemError(406, "http.not_acceptable", f"{wanted[:100]}: answers are JSON: application/fhir+json")
+        raise ProblemError(406, "http.not_acceptable", f"{wanted[:100]}: responses are JSON: application/fhir+json")
 
 
 def _not_applied(detail: str) -> ProblemError:
@@ -586,7 +586,7 @@ _PREFERRED = re.compile(r"(?:^|[;,\s])return\s*=\s*\"?(minimal|OperationOutcome)
 def created(
     asked: FhirRequest, resource: Resource, status: int, headers: Mapping[str, str] | None = None, words: str = ""
 ) -> Response:
-    """Return the stored resource, only its address, or an OperationOutcome that says in ``words`` what was done."""
+    """Return the stored resource, only its address, or an OperationOutcome that has the message ``words``."""
     about = {"location": f"{asked.base}/{resource['resourceType']}/{resource['id']}", **(headers or {})}
     preferred = _PREFERRED.search(asked.headers.get("prefer", ""))
     if preferred is None:

@@ -1,6 +1,6 @@
 """Searches a patient's records for callers who may read them, and lists records as DocumentReferences.
 
-The node names the permitted records in order, and the gateway opens and checks them. Each page continues behind the
+The node names the permitted records in order, and the gateway reads and checks them. Each page continues after the
 position of a record, so new records do not shift it.
 """
 
@@ -47,7 +47,7 @@ from node.servers.gateway.requests import (
 )
 
 LOOK_S = 10.0
-"""How long a search opens records before it returns a page that is not full."""
+"""How long a search reads records before it returns a page that is not full."""
 _PAGE = re.compile(rf"(-?\d{{1,16}})_({RECORD_ID.pattern})", re.ASCII)
 _ASK_FOR_WITHDRAWN = ("status", "verification-status", "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
@@ -71,7 +71,7 @@ class RecordSearches:
     """Answers searches for records, and reads their DocumentReferences."""
 
     def __init__(self, reading: Reading) -> None:
-        """Open records with ``reading``."""
+        """Read records with ``reading``."""
         self._reading = reading
 
     async def search(self, asked: FhirRequest) -> Response:
@@ -138,9 +138,9 @@ class _Scan:
         )
 
     async def run(self, result: _Result, after: Rank | None, length: int | None) -> None:
-        """Add at least ``length`` matches behind a rank, if there are so many and time permits. None finds all."""
+        """Add at least ``length`` matches after a rank, if there are so many and time permits. None finds all."""
         deadline, reached = trio.current_time() + LOOK_S, after
-        # The first round opens no more than a page. If that is not enough, records are opened in full groups.
+        # The first round reads no more than a page. If that is not enough, records are read in full groups.
         limit, is_first = length or CANDIDATES_MAX, True
         while True:
             found = await find_candidates(
@@ -161,12 +161,12 @@ class _Scan:
             limit, is_first = max(limit, READS_MAX), False
 
     async def _open(self, candidates: list[Candidate], result: _Result) -> None:
-        """Open records, and add those that match to the result."""
+        """Read records, and add those that match to the result."""
         asked, is_list = self._asked, self._asked.kind == DOCUMENT
         letters = {each.record for each in candidates if is_list and self._may_be_letter(each)}
         # A mere list must not use up the reads that the clinician needs for other records.
         may_count = bool(self._named or asked.search.all(*_IN_LETTERS))
-        # The custodian names records of other types if they may hold facts of this one. Opening them would not help.
+        # The custodian names records of other types if they may hold facts of this one. Reading them would not help.
         others = {each.record for each in candidates if not is_list and each.kind not in (None, asked.kind)}
         wanted = [
             each.record
@@ -182,7 +182,7 @@ class _Scan:
             elif problem and not is_left_out(problem):
                 result.gaps.add_refused(candidate.custodian, candidate.record, problem)
             elif problem and problem.status == 403 and candidate.kind and not is_list:
-                # The custodian has named the record, so it is not shut out. Its absence would mislead the clinician.
+                # The custodian has named the record, so it is not excluded. Its absence would mislead the clinician.
                 is_by_consent = problem.code.startswith("consent.")
                 refusal = no_consent(asked, problem.code, _NOT_READABLE) if is_by_consent else problem
                 result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
@@ -199,7 +199,7 @@ class _Scan:
                 result.matches.append((rank, resource))
 
     def _may_be_letter(self, candidate: Candidate) -> bool:
-        """Tell whether to open a record for its DocumentReference. A token that may only search opens none."""
+        """Tell whether to read a record for its DocumentReference. A token that may only search reads none."""
         categories = candidate.entry.categories if candidate.entry else []
         is_letter = not LETTERS.isdisjoint(categories) if candidate.kind is None else candidate.kind == DOCUMENT
         return is_letter and self._asked.who.may(DOCUMENT, "r")
@@ -215,7 +215,7 @@ class _Scan:
 
 
 async def _searched_patients(asked: FhirRequest) -> dict[Patient, dict[str, str]]:
-    """Return the patients of a search. With ``_id``, each has the versions to open, and the ids that named them."""
+    """Return the patients of a search. With ``_id``, each has the versions to read, and the ids that named them."""
     patient, names = await searched_patient(asked, "patient", "subject"), asked.search.any_of("_id")
     if not names:
         if patient is None:
@@ -238,7 +238,7 @@ async def _searched_patients(asked: FhirRequest) -> dict[Patient, dict[str, str]
 def _read_page(text: str) -> Rank | None:
     found = _PAGE.fullmatch(text)
     if text and found is None:
-        raise ProblemError(400, "request.invalid", "page must come from the link of the page before", field="page")
+        raise ProblemError(400, "request.invalid", "page must come from the previous page's next link", field="page")
     return (int(found[1]), found[2]) if found else None
 
 
@@ -287,7 +287,7 @@ def _with_letter(listed: Resource, letter: Resource) -> Resource:
         found["status"] = listed["status"]
     elif is_withdrawn(letter):
         found["status"] = "entered-in-error"
-    # Programs rely on the first attachment being a link to this gateway.
+    # Clients rely on the first attachment being a link to this gateway.
     binaries = listed["content"][0]["attachment"]["url"].removesuffix(listed["id"])
     stated = objects_in(letter, "content")
     if not any(str(url).startswith(binaries) for url in values_at({"content": stated[:1]}, "content.attachment.url")):

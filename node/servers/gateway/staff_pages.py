@@ -62,7 +62,7 @@ _OF_ANSWERS = {
 }
 
 _FORWARDED = Route("ANY /{path}", reveals=Reveals.CONTENT, tokens=True)
-"""A page's request for the node, whose gate then applies the declaration of that path."""
+"""A page's request for the node, whose middleware then applies the declaration of that path."""
 
 
 @dataclass(slots=True)
@@ -90,7 +90,7 @@ class StaffPages(Entrance):
         self._sessions: dict[str, _Session] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
+        """Handle one request."""
         if scope["type"] != "http":
             return
         found = await self.find(Request(scope))
@@ -161,7 +161,7 @@ class StaffPages(Entrance):
         attempt = Attempt.read(request.cookies.get(_cookie_name(client, name), ""))
         # Attack: another site finishes its own login in this browser, and somebody works in a stranger's name.
         if attempt is None or attempt.value("state") != request.query_params.get("state"):
-            detail = "this browser has not begun this login, or too long ago"
+            detail = "this login has expired, or was started in another browser"
             return self._failed(request, ProblemError(400, "login.expired", detail))
         try:
             tokens = await client.redeem(attempt, request.query_params, self._now_s())
@@ -227,7 +227,7 @@ class StaffPages(Entrance):
 
     @route("POST /session", reveals=Reveals.NOTHING, tokens=True)
     async def _keep(self, request: Request, _: OpenIdClient) -> Response:
-        """Note that the person has used the page. Other requests do not count, because pages also send them unasked."""
+        """Mark the session as active. Other requests do not count, because pages also send them unasked."""
         request.scope["staff_session"].active_s = self._now_s()
         return reply({})
 
@@ -239,7 +239,7 @@ class StaffPages(Entrance):
             try:
                 answer["next"] = client.logout_address(session.tokens)
             except ProviderError as error:
-                log.warning("gateway.provider_logout is set, but the provider's session goes on: %s", error)
+                log.warning("gateway.provider_logout is set, but the provider's session could not be ended: %s", error)
         response = reply(answer)
         del self._sessions[_session_id(request, client)]
         self.events.write("logout", request.scope)

@@ -74,7 +74,7 @@ class _Problem(msgspec.Struct):
 
 
 Sink = Callable[[bytes], Awaitable[None]]
-"""Takes the body of a successful response, piece by piece."""
+"""Takes the body of a successful response, chunk by chunk."""
 
 
 class _Connection:
@@ -121,7 +121,7 @@ class _Connection:
                 pieces.append(bytes(event.data))
                 size += len(event.data)
                 if size > ANSWER_BYTES_MAX:
-                    raise ProblemError(413, "record.too_large", f"the answer is larger than {ANSWER_BYTES_MAX} bytes")
+                    raise ProblemError(413, "record.too_large", f"the response is larger than {ANSWER_BYTES_MAX} bytes")
             elif isinstance(event, h11.EndOfMessage):
                 return Answer(status, headers, b"".join(pieces))
 
@@ -138,7 +138,7 @@ class _Connection:
 
 
 async def _is_alive(path: Path) -> bool:
-    """Tell whether the node answers a request for which it waits for nobody."""
+    """Tell whether the node responds to a liveness check."""
     request = h11.Request(method="GET", target="/livez", headers=[("host", "node"), ("connection", "close")])
     connection = _Connection(path)
     with connection.socket, suppress(OSError, h11.ProtocolError), trio.move_on_after(ALIVE_S):
@@ -148,7 +148,7 @@ async def _is_alive(path: Path) -> bool:
 
 
 class Connections:
-    """The connections to a node. Those that were used a moment ago are used again."""
+    """A pool of HTTP connections to a node. Recently used ones are reused."""
 
     def __init__(self, path: Path, patience_s: float = PATIENCE_S) -> None:
         """After ``patience_s`` of silence, the node must answer another request. Otherwise a request fails."""
@@ -174,7 +174,7 @@ class Connections:
         except OSError:
             raise _unavailable("node.not_reachable", "the hospital's node is not running") from None
         except h11.ProtocolError as error:
-            detail = f"the node's answer was cut short or malformed: {error}"
+            detail = f"the node's response was truncated or malformed: {error}"
             raise ProblemError(502, "node.bad_answer", detail) from None
         finally:
             if connection.idle_since is not None and len(self._idle) < IDLE_MAX:
@@ -209,7 +209,7 @@ def refusal(answer: Answer) -> ProblemError:
     wait = answer.headers.get("retry-after", "")
     retry_after_s = int(wait) if wait.isascii() and wait.isdecimal() else None
     if not problem.code:
-        detail = f"the node answered {answer.status} without a reason"
+        detail = f"the node returned HTTP {answer.status} without a reason"
         return ProblemError(502, "node.bad_answer", detail, retry_after_s=retry_after_s)
     return ProblemError(
         answer.status,
@@ -228,9 +228,9 @@ def _unavailable(code: str, detail: str) -> ProblemError:
 # --- The requests of one caller ---------------------------------------------------------------------------------------
 
 AT_ONCE_MAX = 7
-"""Requests of one caller that run at once. The node permits eight, and other programs may use the same token."""
+"""Requests of one caller that run at once. The node permits eight, and other clients may use the same token."""
 WRITES_AT_ONCE_MAX = 16
-"""The same for a program's new records. They wait for a block, and should share it."""
+"""The same for a service client's new records. They wait for a block, and should share it."""
 QUEUE_S = 60.0
 """How long a request may wait for its turn and for a busy node."""
 WAITING_MAX = 256
@@ -332,7 +332,7 @@ def decoded(answer: Answer, form: type[T]) -> T:
     try:
         return msgspec.json.decode(answer.body, type=form)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ProblemError(502, "node.bad_answer", f"the node did not answer as expected: {error}") from None
+        raise ProblemError(502, "node.bad_answer", f"unexpected response from the node: {error}") from None
 
 
 def _busy(detail: str) -> ProblemError:

@@ -1,4 +1,4 @@
-"""Shows trails as AuditEvents. Clinicians see their own actions, and audit programs what concerns the hospital."""
+"""Shows trails as AuditEvents. Clinicians see their own actions, and audit clients what concerns the hospital."""
 
 import trio
 from starlette.responses import Response
@@ -126,4 +126,4 @@ async def _count(asked: FhirRequest, query: Json, filters: list[Filter]) -> tupl
         if not (following := next_page(bundle)):
             return total, bundle
         if trio.current_time() > deadline:
-            raise ProblemError(400, "fhir.too_costly", "too many events to count: name a shorter time (date)")
+            raise ProblemError(400, "fhir.too_costly", "too many events to count: give a shorter period (date)")
