@@ -1,7 +1,7 @@
-"""The entrance of the token socket: admits people and programs with a valid access token, as each route declares.
+"""Authenticates people and service clients on the token socket by their access token, as each route declares.
 
-People act with the keys that the hospital keeps for them, and see what they would see over the network. Programs, staff
-and offices may also use the operator's routes that name them, limited to what concerns this member.
+People act with the keys that the hospital keeps for them, and see what they would see over the network. Service
+clients, staff and staff roles may also use the operator's routes that name them, limited to what concerns this member.
 """
 
 from collections.abc import AsyncIterator, Collection
@@ -47,7 +47,7 @@ class TokenEntrance(NodeEntrance):
         people: People,
         offices: Offices,
     ) -> None:
-        """Lead to the routes of a node, and to the socket's ``own`` ones, which are in ``table`` too."""
+        """Guard the routes of a node, and the socket's ``own`` ones, which are in ``table`` too."""
         super().__init__("logins", table, services)
         self._own = own
         self._authentication = authentication
@@ -114,7 +114,7 @@ class TokenEntrance(NodeEntrance):
 
     def _holder(self, office: str, route: Route | None, login: Login | ProgramLogin) -> OfficeHolder:
         if not isinstance(login, Login) or office not in self._offices.of(login):
-            raise ScopeError("office.not_yours", f"your roles do not give you the office {office[:40]!r}")
+            raise ScopeError("office.not_yours", f"your login does not have the staff role {office[:40]!r}")
         if route is None or office not in route.offices:
             raise ScopeError("office.not_permitted", f"the {office} may not {route.name if route else 'request this'}")
         return OfficeHolder(office, Officer(login.subject, clean(login.name or login.subject), logged_in=True))
@@ -123,7 +123,7 @@ class TokenEntrance(NodeEntrance):
         """Give a person the rights that they have over the network, for routes that are open to their app."""
         if route is None:
             return
-        # Attack: an app that a pharmacist has allowed to read gives packs out in their name.
+        # Attack: an app that a pharmacist has allowed to read dispenses packs in their name.
         is_open = route.with_login == "any app" or (route.with_login == "pages" and self._offices.is_of_pages(login))
         if route.method != "GET" and not is_open:
             detail = "people who are logged in can only read and open emergencies here"
@@ -140,11 +140,11 @@ def _require_program(route: Route | None, login: ProgramLogin) -> None:
     if needed and _grants(login, needed):
         return
     if needed and needed.named:
-        detail = f"the token needs the scope {needed.named}, and the program's settings must name it"
+        detail = f"the token needs the scope {needed.named}, and the service client's settings must name it"
     else:
         detail = (
-            f"a program with the scopes {' '.join(login.scopes)} may not {route.name if route else 'request this'}; "
-            "programs cannot read records: for that, a person must be logged in"
+            f"a client with the scopes {' '.join(login.scopes)} may not {route.name if route else 'request this'}; "
+            "service clients cannot read records: for that, a person must be logged in"
         )
     raise ScopeError("token.scope", detail)
 

@@ -1,6 +1,7 @@
-"""The token socket: answers only people and programs with a valid access token. ``messages`` describes its routes.
+"""The token socket: serves only people and service clients with a valid access token.
 
-It answers these itself, and hands requests for the node's other routes on. ``entrance`` says who may send which.
+It handles its own routes, whose messages ``node.hospital.sso`` declares, and forwards requests for the node's other
+routes. ``authentication`` decides who may send which.
 """
 
 from collections.abc import Awaitable, Callable
@@ -116,7 +117,7 @@ from node.servers.api.server import Limits
 from node.servers.token_socket.authentication import TokenEntrance
 from storage.database import DatabaseCorruptError
 
-# --- The routes that only this socket has, and the answers to errors --------------------------------------------------
+# --- The routes that only this socket has, and error responses --------------------------------------------------------
 
 _READER = Scopes("r")
 STATUSES = {
@@ -174,7 +175,7 @@ def problem_of(error: Exception) -> ProblemError:
 
 
 async def _answer_refusal(request: Request, error: Exception) -> Response:
-    """Answer a refusal that a route raised."""
+    """Respond to a refusal that a route raised."""
     return await answer_problem(request, problem_of(error))
 
 
@@ -183,7 +184,7 @@ _REFUSALS: ErrorHandlers = dict.fromkeys((ProblemError, LoginError, TokenError, 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Logins:
-    """The parts that act for people and programs.
+    """The components that act for people and service clients.
 
     ``about`` is the configuration without the parts that change: the provider's document and the protocol version.
     """
@@ -204,17 +205,17 @@ class Logins:
 
 
 class OwnRoutes:
-    """Handles the routes. The request's scope contains the login."""
+    """The routes that only the token socket has. The request's scope contains the login."""
 
     def __init__(self, logins: Logins) -> None:
-        """Use these parts."""
+        """Use these components."""
         self._logins = logins
 
     @route(f"GET {CONFIGURATION}", reveals=Reveals.NETWORK, anybody=True)
     async def configuration(self) -> Configuration:
         """Return the node's member, and where clients get tokens."""
         provider, document = self._logins.authentication.provider, dict[str, Any]()
-        # ``KnownProvider`` logs the failure. Programs need no provider.
+        # ``KnownProvider`` logs the failure. Service clients need no provider.
         with suppress(ProviderError):
             document = (await provider.get()).document if provider else document
         version = self._logins.protocol_version()
@@ -222,7 +223,7 @@ class OwnRoutes:
 
     @route(f"POST {TOKEN}", reveals=Reveals.NOTHING, anybody=True, body=_TOKEN_REQUEST)
     async def token(self, request: Request) -> Reply[IssuedToken] | OAuthRefusal:
-        """Issue an access token to a program for its signed assertion (SMART Backend Services)."""
+        """Issue an access token to a service client for its signed assertion (SMART Backend Services)."""
         headers = {"cache-control": "no-store"}
         try:
             if request.headers.get("content-type", "").partition(";")[0].strip().lower() != FORM.media_type:
@@ -241,7 +242,7 @@ class OwnRoutes:
 
     @route(f"POST {GATEWAY_REPORT}", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GatewayReport))
     async def gateway_report(self, request: Request) -> Confirmation:
-        """Note that a gateway runs, and when its certificates end.
+        """Accept a gateway's heartbeat, with the expiry times of its certificates.
 
         A gateway sends this every ten seconds, without a token.
         """
@@ -250,7 +251,7 @@ class OwnRoutes:
 
     @route(f"GET {WHO}", reveals=Reveals.STAFF, tokens=True)
     async def who(self, request: Request) -> Who:
-        """Return the person or program that the token belongs to, and what it permits."""
+        """Return the person or service client that the token belongs to, and what it permits."""
         login: Login | ProgramLogin = request.scope["login"]
         who = Who(
             is_person=isinstance(login, Login),
@@ -310,7 +311,7 @@ class OwnRoutes:
 
     @route(f"POST {CANDIDATES}", reveals=Reveals.RECORDS, staff=Scopes(), body=JSON.of(CandidateRequest))
     async def candidates(self, request: Request) -> Candidates:
-        """Name the records that a search has to open, in their order."""
+        """Name the records that a search has to read, in their order."""
         asked = decode_json(await request.body(), CandidateRequest)
         return await self._logins.candidates(await self._logins.people.know(_person(request)), asked)
 
@@ -338,7 +339,7 @@ class OwnRoutes:
 
     @route(f"POST {EMERGENCIES}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(EmergencyRequest), status=201)
     async def emergencies(self, request: Request) -> Emergency:
-        """Open an emergency. It needs a login of the last five minutes. One that is open already is answered again."""
+        """Open an emergency. It needs a login of the last five minutes. If one is already open, return that."""
         asked = decode_json(await request.body(), EmergencyRequest)
         return await self._logins.emergencies.open(await self._reader(request), asked)
 
@@ -368,7 +369,7 @@ def _refused(unread: Unread) -> RefusedRead:
 def _person(request: Request) -> Login:
     login = request.scope["login"]
     if not isinstance(login, Login):
-        raise ScopeError("token.scope", "programs cannot read records: a person must be logged in")
+        raise ScopeError("token.scope", "service clients cannot read records: a person must be logged in")
     return login
 
 
@@ -398,7 +399,7 @@ _SPONSOR = "POST /v1/sponsor"
 
 
 class _Dispatcher:
-    """The ASGI app behind the gate, which chooses the app that answers."""
+    """The ASGI app behind the access control, which chooses the app that handles a request."""
 
     def __init__(self, logins: Logins, for_people: ASGIApp, for_operator: ASGIApp) -> None:
         """``for_people`` answers requests that concern the ``caller`` in the scope; ``for_operator`` the others."""
@@ -408,7 +409,7 @@ class _Dispatcher:
         self._for_operator = for_operator
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer one request."""
+        """Handle one request."""
         declared: Route | None = scope.get("declared")
         if declared is None or declared in OWN_ROUTES:
             await self._own(scope, receive, send)
@@ -418,7 +419,7 @@ class _Dispatcher:
             await (self._for_people if "caller" in scope else self._for_operator)(scope, receive, send)
 
     async def _have_signed(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Let the member sign a call for an office. The signature leaves the node only after the journal has it."""
+        """Have the member sign a transaction for a staff role. The signature is journalled before it is sent."""
         body, answer = await whole(receive), list[Message]()
 
         async def hold(message: Message) -> None:
@@ -441,12 +442,13 @@ def create_token_socket(
     for_operator: ASGIApp,
     on_report: Callable[[GatewayReport], None],
 ) -> tuple[ASGIApp, OwedCalls]:
-    """Build the app of the token socket from the settings in ``[gateway]``, and the calls that it signs again.
+    """Build the token socket's app from the settings in ``[gateway]``, and its worker for pending transactions.
 
-    The caller runs these calls while the app is served. ``on_report`` gets the reports of gateways.
+    The caller runs this worker, which signs them again, while the app is served. ``on_report`` gets the heartbeats of
+    gateways.
 
     Raises:
-        ConfigError: a program's key or scope cannot be used.
+        ConfigError: a service client's key or scope cannot be used.
     """
     settings, custodian = config.gateway, services.custodian
 
