@@ -1,7 +1,7 @@
-"""The parts of a running node that the routes use. The runtime provides them.
+"""The components of a running node that the routes use. The runtime provides them.
 
-``Services`` holds them all. ``Commits`` is defined here, because only the routes wait for it. The functions at the end
-ask these parts for the fields of an answer that are not in the state.
+``NodeServices`` holds them all. ``CommitNotifier`` is defined here, because only the routes wait for it. The functions
+at the end get from these components the response fields that are not in the state.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -95,7 +95,7 @@ class Commits:
     async def wait_for(self, tx_id: bytes, timeout_s: float) -> bool:
         """Wait until a transaction is committed or dropped; False after ``timeout_s``, or when the node stops.
 
-        The caller first looks into the ledger, and does not await in between.
+        The caller first checks the ledger, and does not await in between.
         """
         if self.closed:
             return False
@@ -121,13 +121,13 @@ class Commits:
         return len(self._waiters)
 
 
-# --- All parts --------------------------------------------------------------------------------------------------------
+# --- All components ---------------------------------------------------------------------------------------------------
 
 Verify = Callable[[Callable[[int, int], None]], Report]
 """Verifies the whole ledger, blocking; reports the current height and that of the head to a callable."""
 
 Inspect = Callable[[Callable[[int, int], None], Path | None, bool], Findings]
-"""Opens every record of this member, blocking. See ``Inspection.run``."""
+"""Decrypts and checks every record of this member, blocking. See ``Inspection.run``."""
 
 
 class Pruning(Protocol):
@@ -148,7 +148,7 @@ class Pruning(Protocol):
         ...
 
     def run(self, progress: Callable[[int, int], None]) -> int:
-        """Remove them, blocking; returns their number."""
+        """Remove the old blocks, and return their count. This blocks."""
         ...
 
 
@@ -166,12 +166,12 @@ class PastBlocks(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Services:
-    """The parts of one node.
+    """The components of one node.
 
     ``status`` returns the fields of ``GET /v1/status``, and ``why_not_ready`` the reasons. ``catch_up`` waits until
     this node has everything that was committed before; None if that cannot be known. ``on_damage`` is called for data
     that was changed after it was written. ``trade_problem`` returns why requests about products are refused; empty if
-    they are not. ``why_out_of_service`` returns a code for ``node.servers.api.server.OutOfService``, or nothing.
+    they are not. ``why_out_of_service`` returns a code for ``node.servers.api.server.require_in_service``, or nothing.
     ``moved_to`` returns the addresses that a member has announced since those on the ledger; None if it has not moved.
     """
 
@@ -232,19 +232,19 @@ class Services:
     patient_notice: str = ""
     trade_problem: str = ""
     refusal_of_bulk: Callable[[Sequence[bytes]], Rejection | None] = lambda _envelopes: None
-    """Why the node takes no bulk work now, unless these envelopes have an urgent call; None if it does."""
+    """Why the node takes no bulk work now, unless these envelopes have an urgent transaction; None if it does."""
     why_out_of_service: Callable[[], str] = lambda: ""
     is_live: Callable[[], bool] = lambda: True
     moved_to: Callable[[str], Sequence[str] | None] = lambda _name: None
 
     @property
     def clearance(self) -> Clearance:
-        """The decision whether a record's content may leave this member."""
+        """The policy that decides whether a record's content may leave this member."""
         return self.gatekeeper.clearance
 
     @property
     def waiting(self) -> WaitingRecords:
-        """The records that wait for a conversation with a clinician."""
+        """The records whose release to the patient is delayed until a clinician has explained them."""
         return self.gatekeeper.waiting
 
     @property
@@ -259,7 +259,7 @@ class Services:
 
     @property
     def filing(self) -> FilingParts:
-        """The parts that file records."""
+        """The components that ingest records."""
         return FilingParts(
             ledger=self.ledger,
             commits=self.commits,
@@ -281,10 +281,10 @@ class Services:
 
 
 async def mark_own(services: Services, shown: list[Record]) -> None:
-    """Add to shown records what this member knows of its own and the ledger does not.
+    """Add the fields that only the custodian knows to this member's records in a response.
 
-    ``waits_until`` is when they open for the patient; None if they do not wait here. ``entered_in_error``: a correction
-    says that the record should never have been there.
+    ``waits_until`` is when the patient may read a record; None if its release is not delayed here.
+    ``entered_in_error``: a correction says that the record should never have been there.
     """
     own = [each for each in shown if each.present_custodian == services.custodian.member]
     until = await services.waiting.until([IdKind.RECORD.parse(each.record) for each in own])
@@ -309,16 +309,16 @@ async def made_by(services: Services, thing: bytes, height: int) -> str | None:
 def words_in(
     services: Services, transaction: bytes, height: int, *, patient: bytes, practitioner: bytes
 ) -> tuple[int | None, str | None]:
-    """Return for how many members the words of a transaction were sealed, and the words if this node's is one of them.
+    """Return for how many members a justification was encrypted, and its text if this member is one of them.
 
-    The words say why a practitioner opens an emergency, or asks for a consent. Both are None if the block was
+    It says why a practitioner opens an emergency, or asks for a consent. Both are None if the transaction's block was
     pruned: the ledger's state does not contain them.
     """
     ledger, custodian = services.ledger, services.custodian
     if height < ledger.history_from:
         return None, None
     place = ledger.locate(transaction)
-    assert place is not None, "whatever stands in state came by a transaction"
+    assert place is not None, "every state entry comes from a transaction"
     sealed = decode_transaction(ledger.block(height).envelopes[place[1]]).arguments.words
     about = Words(custodian.chain_id, patient, practitioner)
     return len(sealed), find_words(custodian.encryption_secrets, sealed, about)
