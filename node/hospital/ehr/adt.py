@@ -1,6 +1,6 @@
-"""Acts on the EHR's messages of HL7 version 2: admissions, discharges, merges, and news about a patient.
+"""Handles the EHR's HL7 v2 messages: admissions, discharges, merges, and notifications of new data.
 
-A message is only a doorbell. The node takes the patient's number, name and birth date from it, and the records by FHIR.
+A message is only a trigger. The node takes the MRN, name and birth date from it, and fetches the records by FHIR.
 """
 
 import logging
@@ -60,7 +60,7 @@ class MessageError(Exception):
 
 
 class Admissions:
-    """Carries out one hospital's messages.
+    """Processes one hospital's HL7 v2 messages.
 
     Attributes:
         received_ms: when the last message arrived; None if none has since the start.
@@ -78,7 +78,7 @@ class Admissions:
         progress: ProgressStore,
         want: Callable[[bytes], None],
     ) -> None:
-        """``system`` is that of the hospital's numbers. ``want`` has a patient's file copied."""
+        """``system`` is the hospital's MRN system. ``want`` enqueues a chart for synchronisation."""
         self._context, self._settings, self._system = context, settings, system
         self._numbers, self._registrar, self._pulls, self._progress = numbers, registrar, pulls, progress
         self._merges, self._want = merges, want
@@ -98,7 +98,7 @@ class Admissions:
             await self._keep(problem(name, error.code, error, self._context.wall_ms()))
         except VaultError as error:
             rejection = Rejection(error.code, "the node cannot use its disk now; send it again", is_passing=True)
-            log.error("a message of the EHR cannot be carried out: %s", error)
+            log.error("cannot process an HL7 message from the EHR: %s", error)
         return acknowledgement(message, rejection, self._context.wall_ms())
 
     async def report(self, sender: str, why: str) -> None:
@@ -116,10 +116,10 @@ class Admissions:
 
     async def _carry_out(self, notice: Notice) -> None:
         if not notice.is_production:
-            raise MessageError("source.message_invalid", "it is for training or debugging (MSH-11)")
+            raise MessageError("source.message_invalid", "the message is for training or debugging (MSH-11)")
         event = notice.event if notice.kind == "ADT" else ""
         if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK):
-            raise MessageError("source.message_invalid", "it has no PID segment")
+            raise MessageError("source.message_invalid", "the message has no PID segment")
         for subject in notice.subjects:
             numbers = self._own(subject.identifiers, "PID-3")
             if event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK) or subject.protections or notice.former_visit:
@@ -168,7 +168,7 @@ class Admissions:
             history.admit(visit, Visit("open", reason, notice.event_s, now_ms))
 
     def _own(self, identifiers: Sequence[Identifier], field: str) -> list[str]:
-        """Return the hospital's numbers. Without an authority, a number counts only if it is the only one."""
+        """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""
         names, kinds = {self._system, self._settings.mllp_authority} - {""}, self._settings.mllp_number_types
         is_alone = len(identifiers) == 1 and not identifiers[0].authorities
         own = [each for each in identifiers if is_alone or names & each.authorities]
@@ -182,7 +182,7 @@ class Admissions:
         else:
             stated = ", ".join(sorted({name for each in identifiers for name in each.authorities})) or "none"
             advice = f"Set source.mllp_authority; the message names {stated}"
-        raise MessageError("source.message_no_number", f"{field} has no number of this hospital. {advice}")
+        raise MessageError("source.message_no_number", f"{field} has no MRN of this hospital. {advice}")
 
     async def _owner(self, numbers: Sequence[str]) -> bytes | None:
         return await in_thread(owner_of, self._numbers, numbers)
@@ -203,7 +203,7 @@ class Admissions:
                 return
             raise MessageError(error.code, str(error), is_passing=error.is_passing) from None
         if differences := await self._numbers.differences(patient, numbers, traits_of([subject.resource])):
-            said = f"this hospital knows the number {numbers[0].partition('|')[2]}"
+            said = f"this hospital knows the MRN {numbers[0].partition('|')[2]}"
             raise MessageError("patient.unconfirmed", f"{said} with another {' and '.join(differences)}")
         await in_thread(registrar.note_return, patient, numbers, person)
         await self._declare(patient, reason)
@@ -231,14 +231,14 @@ class Admissions:
             await self._commit(EndTreatment(patient), "treatment.not_found")
 
     async def _recover(self, numbers: Sequence[str], subject: Subject) -> None:
-        """Find the files that a restoration has parted from some numbers. Once these are out of use, nothing would."""
+        """Recover charts whose MRNs were lost in a restore. After the merge, nothing would look these MRNs up."""
         for number in numbers:
             if await self._owner([number]) is None:
                 is_forgotten = await in_thread(self._registrar.is_forgotten, [number])
                 await self._registrar.recover(number, demographics_of([subject.resource]), stores_name=not is_forgotten)
 
     async def _merge(self, number: str, merged: Sequence[str], event: str) -> None:
-        """Give both numbers to the file that has one of them. Two files are joined only by a person."""
+        """Link both MRNs to the chart that has one of them. Only staff can merge two charts."""
         for old in merged:
             before, survivor = await self._owner([old]), await self._owner([number])
             await self._merges.restrictions.pass_on(old, number, is_merge=event != RENUMBERING)
@@ -252,18 +252,18 @@ class Admissions:
                 await in_thread(self._numbers.note_merge, old, number)
             elif before and survivor and before != survivor:
                 detail = (
-                    f"the EHR has merged two patients who each have a file here. If they are one person, run: "
+                    f"the EHR has merged two patients who each have a chart here. If they are one person, run: "
                     f"caretrace patient move-number {quote(old)} --to {encode_did(survivor)} --reason merged"
                 )
                 await self._keep(problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [number]))
 
     async def _link(self, patient: bytes, new: str, known: str) -> None:
-        """Give a file another number. Whoever comes by that number must fit the file's name and birth date."""
+        """Add an MRN to a chart. Later uses of that MRN must match the chart's name and birth date."""
         await self._numbers.link(patient, [new])
         await self._numbers.learn(patient, [new, known, f"{DESK_SYSTEM}|{known.partition('|')[2]}"], Traits())
 
     async def _unlink(self, subjects: Sequence[Subject]) -> None:
-        """Separate patients who are not one person. A file that has the numbers of both keeps the one who fits it."""
+        """Unlink patients who are different people. A chart with the MRNs of both keeps the one who matches it."""
         people = [(self._own(each.identifiers, "PID-3"), traits_of([each.resource])) for each in subjects]
         for (one, _), (other, _) in combinations(people, 2):
             await self._merges.restrictions.take_back(one, other)
@@ -321,7 +321,7 @@ class ProblemExpiry(SingleJob):
 
 
 def owner_of(known: PatientNumbers, numbers: Sequence[str]) -> bytes | None:
-    """Return the patient with one of the hospital's numbers, also if it was typed without its system. This blocks."""
+    """Return the patient with one of these MRNs, even if it was entered without its system. Blocking."""
     typed = [f"{DESK_SYSTEM}|{each.partition('|')[2]}" for each in numbers]
     return next(filter(None, map(known.owner, (*numbers, *typed))), None)
 

@@ -1,6 +1,6 @@
-"""Fetches a Bulk Data export from the EHR, and sorts its lines by patient. It all blocks; the command line uses it.
+"""Fetches a FHIR Bulk Data export, and indexes its resources by patient. Blocking; used by the command line.
 
-An export has one file for each type, with all patients mixed. The index has only names and positions, no content.
+An export has one file for each type, with all patients mixed. The index has only ids and offsets, no content.
 """
 
 import re
@@ -80,7 +80,7 @@ def fetch_export(ehr: Ehr, wish: ExportWish, folder: Path, sleep: Callable[[floa
     body = _finished(ehr, job.read_text(), sleep).body
     manifest = decoded(body, _Manifest, "the manifest of an export")
     if any(each.get("relation") == "next" for each in manifest.link or ()):
-        raise EhrRefusedError("the EHR has split the list of its files into pages, which is not supported")
+        raise EhrRefusedError("the EHR has split the export's manifest into pages, which is not supported")
     lists = {"output": manifest.output, "deleted": manifest.deleted, "error": manifest.error}
     files = {f"{kind}-{place}.ndjson": each for kind, some in lists.items() for place, each in enumerate(some or (), 1)}
     for name, each in files.items():
@@ -146,7 +146,7 @@ _SCHEMA = FileSchema(
 
 
 class ExportError(Exception):
-    """Files are no Bulk Data export."""
+    """The files are not a valid Bulk Data export."""
 
 
 class Extent(NamedTuple):
@@ -162,12 +162,12 @@ class Extent(NamedTuple):
 
 
 class ExportIndex:
-    """The lines of an export, by patient.
+    """An index of an export's NDJSON lines, by patient.
 
     Attributes:
-        faults: the first lines that cannot be used, and the EHR's own errors; ``fault_count`` counts all.
-        failures: the first fault of each type that lacks something. ``ALL_KINDS`` if a fault names no type.
-        skipped: the resources that are no patient's records, by type.
+        faults: the first unusable lines and errors of the EHR; ``fault_count`` counts all.
+        failures: the first fault of each incomplete type. The key is ``ALL_KINDS`` if a fault names no type.
+        skipped: how many resources belong to no patient, by type.
         extent: what the export covers. Without a manifest, its time is that of its oldest file.
     """
 
@@ -203,7 +203,7 @@ class ExportIndex:
         self._database.close()
 
     def patients(self) -> list[tuple[str, int]]:
-        """Return each ``Patient/id`` that has records, with their number."""
+        """Return each ``Patient/id`` that has records, with their count."""
         return self._rows("SELECT patient, count(*) FROM lines WHERE patient != '' GROUP BY patient").fetchall()
 
     def without_records(self) -> list[str]:
@@ -277,7 +277,7 @@ class ExportIndex:
                 start += len(line)
 
     def _add_fault(self, fault: str, line: bytes) -> None:
-        """Note a line that cannot be used. Its type has failed, or the types that an error of the EHR names."""
+        """Record a line that cannot be used. Its type has failed, or the types that an error of the EHR names."""
         self.fault_count += 1
         self.faults += [fault][: FAULTS_SHOWN - len(self.faults)]
         text = line[:65536].decode(errors="replace")

@@ -1,4 +1,4 @@
-"""Gives a patient's file to one task of the source at a time, with the list of what was copied into it."""
+"""Locks a chart for one synchronisation task at a time, with the index of the resources copied into it."""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -18,11 +18,11 @@ from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers
 from node.ledger.contracts.entries import PEOPLE, Patient
 
 NOBODY = EhrPerson((), "")
-"""The person of a task that files nothing."""
+"""The placeholder person of a task that ingests nothing."""
 
 
 class Targets:
-    """The files of one member's patients."""
+    """Gives tasks exclusive access to the charts of one member's patients."""
 
     def __init__(
         self,
@@ -33,13 +33,13 @@ class Targets:
         progress: ProgressStore,
         former: FormerCopies,
     ) -> None:
-        """``system`` is that of the hospital's numbers."""
+        """``system`` is the hospital's MRN system."""
         self._context, self._system, self._numbers = context, system, numbers
         self._intake, self._progress, self._former = intake, progress, former
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
 
     async def numbers_of(self, patient: bytes) -> tuple[str, ...]:
-        """Return the numbers by which the EHR knows a patient. Those typed without a system are the hospital's."""
+        """Return a patient's MRNs in the EHR. An MRN entered without a system counts as the hospital's."""
         numbers = await in_thread(self._numbers.numbers_of, patient, reads_only=True)
         parts = (each.rpartition("|") for each in numbers if self._numbers.may_identify(each))
         own = (f"{self._system}|{value}" for system, _, value in parts if system in (self._system, DESK_SYSTEM))
@@ -47,7 +47,7 @@ class Targets:
 
     @asynccontextmanager
     async def open(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[Target]:
-        """Wait for a file, and store what the task has filed. Its person lacks those who were separated from it."""
+        """Lock a chart, and store its index afterwards. Unmerged EHR patients are removed from ``person``."""
         async with self._locks.setdefault(patient, trio.Lock()):
             stored, numbers = await self._progress.copies(patient), await self.numbers_of(patient)
             copies = self._current(patient, stored, numbers)
@@ -64,24 +64,24 @@ class Targets:
                         await self._progress.keep_copies(patient, copies)
 
     async def withdraw(self, target: Target, name: str, record: str, belongs_to: bytes | None = None) -> bool:
-        """Withdraw the record of a resource, like ``Intake.withdraw``."""
+        """Withdraw the record of a resource, like ``EhrIngester.withdraw``."""
         was_current = await self._intake.withdraw(target.patient, record, belongs_to)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
         return was_current
 
     async def other_file(self, target: Target, numbers: Iterable[str]) -> bytes:
-        """Return the other file here that has one of some numbers, or ``NO_FILE``."""
+        """Return another chart of this hospital with one of these MRNs, or ``NO_FILE``."""
         owners = await in_thread(lambda: [*map(self._numbers.owner, numbers)], reads_only=True)
         return next((each for each in owners if each and each != target.patient), NO_FILE)
 
     def _current(self, patient: bytes, stored: Copies, numbers: tuple[str, ...]) -> Copies:
-        """Return a list that a task may change, without what new numbers or a new consent have outdated."""
+        """Return a mutable copy of the index, without the data that new MRNs or a new consent have invalidated."""
         entry = PEOPLE.get(self._context.state, patient)
         consent = entry.newest_consent if isinstance(entry, Patient) else None
         entries = copy(stored.entries)
         if stored.numbers != numbers:
-            # Records may have left with a number, so everything is compared again.
+            # Records may have moved with an MRN, so everything is compared again.
             entries = {name: replace(each, digest="") for name, each in entries.items()}
         return replace(
             stored,

@@ -1,4 +1,4 @@
-"""Asks the EHR for one patient as the node would, and names what a reader would miss. It blocks, and stores nothing."""
+"""Runs the node's EHR searches for one patient, and reports what readers would miss. Blocking and read-only."""
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -14,7 +14,7 @@ from node.hospital.ehr.searches import joined, search_kind
 
 
 class Check(NamedTuple):
-    """What came of one search. ``found`` is None if it has failed."""
+    """The result of one search. ``found`` is None if it has failed."""
 
     search: str
     found: int | None
@@ -58,7 +58,7 @@ def check_emergency(ehr: Ehr, patient: dict[str, Any]) -> Check:
     except EhrError as error:
         return Check("Patient?birthdate", None, str(error))
     if all(each["id"] != patient["id"] for each in born):
-        doubt = doubt or "it does not find this patient, so an emergency would not either"
+        doubt = doubt or "the search does not find this patient, so an emergency search would not either"
     return Check("Patient?birthdate", len(born), doubt or None)
 
 
@@ -78,7 +78,7 @@ def _search(ehr: Ehr, person: EhrPerson, kind: str, condition: str) -> Matches:
 
 def _read(ehr: Ehr, name: str) -> Matches:
     if (content := ehr.read(name)) is None:
-        raise EhrRefusedError("a record refers to one that the EHR does not give")
+        raise EhrRefusedError("a record refers to a resource that the EHR does not return")
     return Matches({name: content}, "")
 
 

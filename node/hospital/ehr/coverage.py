@@ -1,4 +1,4 @@
-"""Answers how much of a patient's file this hospital has copied from its EHR, and has the rest copied."""
+"""Reports how much of a chart this hospital has copied from its EHR, and schedules the rest."""
 
 from collections.abc import Collection, Mapping, Sequence
 
@@ -26,12 +26,12 @@ from node.hospital.ehr.workers import FirstFacts, WholeFiles
 from node.hospital.member.context import MemberContext
 
 STALE_PERIODS = 2
-"""After so many periods of ``refresh_minutes`` without a comparison, searches call a file incomplete."""
+"""After this many periods of ``refresh_minutes`` without a sync, searches report a chart as incomplete."""
 STUDY_POLL_S = 0.1
 
 
 class Coverage:
-    """Compares what readers may get of a file with what was copied."""
+    """Compares the resource types that readers may access in a chart with those that were copied."""
 
     def __init__(
         self,
@@ -50,9 +50,9 @@ class Coverage:
         self.rereads = Rereads(context, pulls, settings.fresh_seconds)
 
     async def of(self, patient: bytes, question: Question) -> FileCoverage:
-        """Return what a file lacks, and have it copied first. So a consent that is older than the source counts.
+        """Return a chart's gaps, and prioritise its sync. This covers consents that predate the EHR connection.
 
-        Only the patient learns of what her own look has started, and nobody of what a study has.
+        A sync triggered by the patient's own access is visible only to the patient, and a study's to nobody.
         """
         pulls = self._pulls
         if question.is_own:
@@ -65,7 +65,7 @@ class Coverage:
             if not self._ehr.outage:
                 await self.rereads.wait(patient)
             progress = await self._progress.of(patient)
-        # A file that has failed waits for its retry.
+        # A chart whose sync has failed waits for its retry.
         if self._due(wanted, progress) and not (patient in pulls.failures and patient in self._files.pending):
             self._files.turns.urgent.add(patient)
             self._first.want(patient)
@@ -81,7 +81,7 @@ class Coverage:
         )
 
     async def of_exports(self, patient: bytes, question: Question) -> FileCoverage | None:
-        """Answer for a hospital whose EHR gives only exports; None until it has imported one."""
+        """Return the coverage at a hospital that only imports exports; None before its first import."""
         if not await self._inventories.has_any():
             return None
         pulls = self._pulls
@@ -92,7 +92,7 @@ class Coverage:
         return await self._inventories.coverage(patient, [each for each in wanted if each not in self._ehr.plan.absent])
 
     async def _unfollowed(self, patient: bytes, question: Question) -> FileCoverage:
-        """Answer for a file that is not kept in step."""
+        """Return the coverage of a chart that is not synchronised."""
         is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
         return FileCoverage(lacks=await self._lacks_of_unfollowed(patient, is_own=question.is_own) if is_read else ())
 
@@ -102,9 +102,9 @@ class Coverage:
     async def copy_for_study(
         self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float
     ) -> dict[bytes, list[RecordGap]]:
-        """Compare the participants' files with the EHR, and return the gaps of those that are incomplete.
+        """Synchronise the participants' charts, and return the gaps of the incomplete ones.
 
-        No ``categories`` stand for all. After ``timeout_s`` the copying goes on, so a later export gets more.
+        Empty ``categories`` means all. The sync continues after ``timeout_s``, so a later export gets more.
         """
         kinds, since_ms = kinds_of(categories or None, self._pulls.occasions.kinds), self._just_now_ms()
         if not self._settings.fhir:
@@ -121,7 +121,7 @@ class Coverage:
             for patient in followed:
                 while patient in self._files.pending and self._is_copying(patient, wanted):  # noqa: ASYNC110
                     await trio.sleep(STUDY_POLL_S)
-        # An older copy is no gap. Else the export of a study that is too large for the time could never be complete.
+        # A stale copy is not a gap. Otherwise a study too large for the timeout could never export completely.
         wanted, files = dict.fromkeys(kinds, ANY_TIME), await self._progress.load()
         found = {each: self._lacks(each, wanted, files.get(each) or FileProgress()) for each in followed}
         unfollowed = {each: await self._lacks_of_unfollowed(each) for each in patients if each not in found}
@@ -147,7 +147,7 @@ class Coverage:
         ]
 
     def _left_out(self, wanted: Collection[str]) -> list[str]:
-        """Return the types that a reader may get, and that are not searched whole. A letter may be of any category."""
+        """Return the readable types that are not fully searched. A document may belong to any category."""
         searched = {*self._pulls.kinds} & {*wanted} - {*self._ehr.plan.narrowed}
         usual = (kind for kind in self._pulls.occasions.kinds if kind in wanted or kind == DOCUMENT)
         return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
@@ -156,7 +156,7 @@ class Coverage:
         return outdated(self._pulls.kinds, wanted, progress, self._pulls.fresh_since_ms(STALE_PERIODS))
 
     def _to_reread(self, wanted: Mapping[str, Since], progress: FileProgress, kinds: Collection[str]) -> list[str]:
-        """Return those of some types that are read again for each reader, unless they are being copied anyway."""
+        """Return those of ``kinds`` that are refreshed for each reader, unless a sync of them is due anyway."""
         copied = {*self._pulls.kinds} & {*wanted} - {*self._due(wanted, progress)}
         return [kind for kind in FRESH_KINDS if kind in kinds and kind in copied]
 

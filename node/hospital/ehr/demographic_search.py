@@ -1,4 +1,4 @@
-"""Finds the EHR's patients by birth date and name, for an emergency. It all blocks.
+"""Finds the EHR's patients by birth date and name, for an emergency. Blocking.
 
 EHRs differ in how much of the name they require, and some find nobody instead of refusing. So the node asks in every
 way that the EHR may take. It sends these searches at once, because a physician is waiting.
@@ -51,7 +51,7 @@ def find_by_birth(ehr: Ehr, day: str, name: str) -> Born:
 
 
 def _search_by_name(ehr: Ehr, query: str, name: str, before: Matches) -> Matches:
-    """Search in each way. One way that the EHR has taken replaces the doubt of the search ``before``."""
+    """Try each form of name search. If the EHR accepts one, drop the warning of the search ``before``."""
     spellings = [each.replace(",", " ").split()[-WORDS_MAX:] for each in _spellings(name)]
     asked = {
         f"{query}&{parameters}": way

@@ -28,14 +28,14 @@ class Directory:
     def __init__(
         self, context: MemberContext, ehr: Ehr, system: str, names: PatientNames, registrar: Registrar
     ) -> None:
-        """``system`` is that of the hospital's numbers."""
+        """``system`` is the hospital's MRN system."""
         self._context, self._ehr, self._system = context, ehr, system
         self._names, self._registrar = names, registrar
 
     async def look_up(self, query: Query) -> bool:
-        """Store number and name of the patients who fit a search. Return False if the answer may lack somebody.
+        """Store MRN and name of the patients who match a search. Return False if somebody may be missing.
 
-        That is if the EHR has not answered in time or completely, or if a patient has no number of the hospital. A slow
+        That is if the EHR has not answered in time or completely, or if a patient has no MRN of the hospital. A slow
         EHR's answer is still stored, so the next search finds the patient.
         """
         try:
@@ -52,7 +52,9 @@ class Directory:
                 born, doubt = find_by_birth(self._ehr, day, query.name)
                 if doubt:
                     is_complete = False
-                    log.warning("the EHR may have left patients out in an emergency; try: caretrace source test")
+                    log.warning(
+                        "the EHR's result for an emergency search may be incomplete; try: caretrace source test"
+                    )
                 for each in born:
                     if distance(query.name, demographics_of([each])) is not None:
                         is_complete &= self._keep(EhrPerson((each,), self._ehr.base))
@@ -65,20 +67,20 @@ class Directory:
         return is_complete
 
     def _keep(self, person: EhrPerson) -> bool:
-        """Store a name under its number, and tell whether the patient has one.
+        """Store a name under its MRN, and tell whether the patient has one.
 
-        Nothing is stored if the hospital has a name for one of the numbers, or must not register the patient.
+        Nothing is stored if the hospital has a name for one of the MRNs, or must not register the patient.
         """
         numbers, stated, registrar = person.numbers(self._system), demographics_of(person.resources), self._registrar
         # Each search reads the labels again, so the other members need not be told at once.
         registrar.protections.note(numbers, marks_of_ehr(person.resources))
         is_closed = registrar.protections.policy_for(numbers) == "closed" or registrar.is_forgotten(numbers)
         if not numbers:
-            log.warning("an emergency has missed a patient of the EHR who has no number of patient_number_system")
+            log.warning("an emergency search skipped an EHR patient who has no MRN in patient_number_system")
         elif not (is_closed or registrar.objections.find(numbers) or self._has_name(numbers)):
             self._names.state(numbers[0], stated)
         return bool(numbers)
 
     def _has_name(self, numbers: Sequence[str]) -> bool:
-        """A file may have a number without a name: a typed name does not move with its number."""
+        """A chart may have an MRN without a name: a manually entered name does not move with its MRN."""
         return any(known and known.person.name for known in map(self._names.by_number, numbers))

@@ -1,4 +1,4 @@
-"""Reads an EHR by FHIR R4: logs in, follows pages, and waits when the EHR asks for it.
+"""The FHIR R4 client for the EHR: authenticates, follows pagination, and honours ``Retry-After``.
 
 Every method blocks. The node calls them in threads, and the command line directly. Messages never quote a query,
 because it names a patient.
@@ -51,7 +51,7 @@ T = TypeVar("T")
 
 
 class EhrError(Exception):
-    """The EHR gave no usable answer to one request. Others may work."""
+    """The EHR gave no usable response to one request. Others may work."""
 
     code = "source.failed"
 
@@ -78,7 +78,7 @@ class EhrRefusedError(EhrError):
 
 
 class Reply(NamedTuple):
-    """An answer of the EHR. The body is empty if it was written to a file."""
+    """An HTTP response from the EHR. The body is empty if it was written to a file."""
 
     status: int
     headers: Message
@@ -135,7 +135,7 @@ def name_of(content: bytes) -> str:
 
 
 def parameter(value: str) -> str:
-    """Write a text as the value of a search parameter."""
+    """Escape text for use as the value of a FHIR search parameter."""
     return quote(re.sub(r"([\\,$|])", r"\\\1", value), safe="")
 
 
@@ -146,7 +146,7 @@ def by_identifier(kind: str, number: str) -> str:
 
 
 def decoded(body: bytes, form: type[T], what: str) -> T:
-    """Read an answer in JSON.
+    """Decode a JSON response as ``form``.
 
     Raises:
         EhrError: it is something else.
@@ -154,14 +154,14 @@ def decoded(body: bytes, form: type[T], what: str) -> T:
     try:
         return msgspec.json.decode(as_utf8(body)[0], type=form, strict=False)
     except (ValueError, RecursionError) as error:
-        raise EhrError(f"the answer of the EHR is not {what} in JSON: {one_line(str(error))}") from None
+        raise EhrError(f"the EHR's response is not {what} in JSON: {one_line(str(error))}") from None
 
 
 class Ehr:
-    """One EHR. Any number of threads may use it.
+    """A thread-safe FHIR client for one EHR.
 
     Attributes:
-        plan: what the node asks of it.
+        plan: the searches and scopes to use.
         answered_ms: when it last answered a request.
         outage: why the last request did not reach it; empty if it did.
     """
@@ -184,7 +184,7 @@ class Ehr:
         self._working_search, self._unauthorised = "", set[str]()
 
     def search(self, query: str) -> Matches:
-        """Return the pages of a search, such as ``Condition?patient=17``. A later page that is missing is a doubt.
+        """Return all results of a search, such as ``Condition?patient=17``. A missing later page sets ``doubt``.
 
         Raises:
             EhrError: the first page is missing, or the EHR is down.
@@ -203,11 +203,11 @@ class Ehr:
                 elif name.partition("/")[0] in (kind, ""):
                     doubts.append("the EHR has sent an entry without a resource, or without a valid id")
             if "REDACTED" in values_at(page.meta or {}, "security.code"):
-                doubts.append("the EHR marks its answer as redacted")
+                doubts.append("the EHR marks its response as redacted")
             total = max(total, page.total or 0)
         if total > len(found) + others:
             doubts.append(f"the EHR counts {total} results, but has sent {len(found)}")
-        # A warning that the node does not know must not stop the file of a patient whom the EHR has found.
+        # An unknown warning must not block the sync of a patient whom the EHR has found.
         is_doubt = withholds if kind == "Patient" and found else may_withhold
         if said := [*dict.fromkeys(words_of(each) for each in issues if is_doubt(each))]:
             doubts.insert(0, _INCOMPLETE + "; ".join(said[:DOUBTS_MAX]))
@@ -249,7 +249,7 @@ class Ehr:
         """Return a resource by its type and id; None if the EHR answers with a status of ``gone``.
 
         Raises:
-            EhrError: the EHR says neither.
+            EhrError: the request has failed in another way.
         """
         assert NAME.fullmatch(name), "the caller has checked what goes into the address"
         try:
@@ -265,7 +265,7 @@ class Ehr:
         if name.startswith("Binary/") and reply.headers.get_content_type() != FHIR_JSON:
             file = {"contentType": reply.headers.get_content_type(), "data": b64encode(reply.body).decode()}
             return msgspec.json.encode({"resourceType": "Binary", "id": name.partition("/")[2], **file})
-        raise EhrRefusedError("the EHR answers a read with something else than that resource in JSON")
+        raise EhrRefusedError("the EHR did not return the requested resource in JSON")
 
     def request(
         self, url: str, headers: Mapping[str, str] | None = None, method: str = "GET", into: IO[bytes] | None = None
@@ -273,7 +273,7 @@ class Ehr:
         """Send a request with the access token. ``into`` takes a body of any length; it may also be a redirect.
 
         Raises:
-            EhrError: the answer is no success.
+            EhrError: the request has failed.
         """
         asked = {"Accept": FHIR_JSON, "Prefer": "handling=strict", **(headers or {})}
         try:
@@ -297,7 +297,7 @@ class Ehr:
         _successful(reply)
 
     def pause_of(self, reply: Reply) -> float | None:
-        """Return the seconds that an answer asks to wait; None if it does not."""
+        """Return a response's ``Retry-After`` in seconds; None if it has no valid one."""
         text = reply.headers.get("Retry-After", "").strip()
         try:
             pause_s = int(text) if text.isdecimal() else parsedate_to_datetime(text).timestamp() - self._now_s()
@@ -311,7 +311,7 @@ class Ehr:
         try:
             while url:
                 if url in seen or len(seen) == PAGES_MAX or size_bytes > SEARCH_BYTES_MAX:
-                    raise EhrRefusedError(f"its pages run in a circle, or have more than {SEARCH_BYTES_MAX} bytes")
+                    raise EhrRefusedError(f"the search's pages form a loop, or exceed {SEARCH_BYTES_MAX} bytes")
                 body = self.request(url).body
                 page, size_bytes = decoded(body, _Page, "a Bundle"), size_bytes + len(body)
                 if page.resource_type != "Bundle":
@@ -360,7 +360,7 @@ class Ehr:
             if self._settings.client_id and (self._token == refused or self._now_s() >= self._token_until_s):
                 began_s, token = self._now_s(), self._log_in()
                 self._token, self._token_until_s = token.access_token, began_s + token.expires_in * 0.9
-                # An answer without scopes grants those that were asked for (RFC 6749, 5.1).
+                # A response without scopes grants those that were asked for (RFC 6749, 5.1).
                 granted = token.scope or self._last_login[1]
                 self._granted = granted if isinstance(granted, str) else " ".join(granted)
             return self._token
@@ -404,7 +404,7 @@ class Ehr:
         try:
             return decoded(_successful(reply).body, _Discovery, "a SMART configuration")
         except EhrError as error:
-            raise EhrDownError(f"the EHR does not say where to log in; set source.token_url. {error}") from None
+            raise EhrDownError(f"the EHR does not publish its token endpoint; set source.token_url. {error}") from None
 
     def _patiently(
         self,
@@ -418,7 +418,7 @@ class Ehr:
         attempt = 0
         while True:
             if (pause_s := self._paused_until_s - self._now_s()) > PAUSE_S_MAX:
-                raise EhrDownError(f"the EHR is busy, and wants no request for {pause_s:.0f} s")
+                raise EhrDownError(f"the EHR is busy, and asks the node to wait {pause_s:.0f} s")
             if pause_s > 0:
                 self._sleep(pause_s)
             reply = self._send(url, headers, method, form() if form else None, into)
@@ -436,7 +436,7 @@ class Ehr:
         self, url: str, headers: Mapping[str, str], method: str, body: bytes | None, into: IO[bytes] | None
     ) -> Reply:
         if not is_private_address(url) or (self.base.startswith("https:") and not url.startswith("https:")):
-            raise EhrDownError("the EHR names an address without https://")
+            raise EhrDownError("the EHR returned a URL without https://")
         tls = self._tls if url.startswith("https:") else None
         with (
             _connection_errors(urlsplit(url).netloc),
@@ -480,7 +480,7 @@ def _connection_errors(host: str) -> Iterator[None]:
     try:
         yield
     except http_client.TooLargeError as error:
-        raise EhrRefusedError(f"the answer of the EHR has {error}") from None
+        raise EhrRefusedError(f"the EHR's response has {error}") from None
     except OSError as error:
         raise EhrDownError(f"{host} does not answer: {getattr(error, 'reason', None) or error}") from None
     except (HTTPException, ValueError) as error:

@@ -1,4 +1,4 @@
-"""Files a Bulk Data export at the node, one patient at a time. The command line has sorted it (``bulk``)."""
+"""Ingests a Bulk Data export, one patient at a time. The command line has indexed it (``bulk``)."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
@@ -28,7 +28,7 @@ _MEDICATION = b"medicine at the source: "
 
 
 class ExportedFile(NamedTuple):
-    """What came of one patient. Without a ``patient``, ``standing`` is the code of the reason."""
+    """The result of importing one patient. Without a ``patient``, ``standing`` is the code of the reason."""
 
     patient: bytes | None
     standing: str
@@ -36,7 +36,7 @@ class ExportedFile(NamedTuple):
 
 
 class Exports:
-    """Takes the exports of one hospital's EHR."""
+    """Ingests the Bulk Data exports of one hospital's EHR."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Exports:
         merges: Merges,
         inventories: Inventories,
     ) -> None:
-        """``system`` is that of the hospital's numbers."""
+        """``system`` is the hospital's MRN system."""
         self._ehr, self._system, self._data_keys = ehr, system, data_keys
         self._numbers, self._registrar, self._intake, self._pulls = numbers, registrar, intake, pulls
         self._merges = merges
@@ -66,7 +66,7 @@ class Exports:
         registers: bool,
         survivor: bytes = b"",
     ) -> ExportedFile:
-        """File resources of the patient ``Patient/id``. ``stated`` is that resource, if the export has it.
+        """Ingest resources of the patient ``Patient/id``. ``stated`` is that resource, if the export has it.
 
         ``survivor`` is the Patient of the export that replaces it.
         With an ``inventory``, also find the records that the export no longer has.
@@ -112,7 +112,7 @@ class Exports:
     async def delete(self, names: Sequence[str], system: str) -> int:
         """Withdraw the records of deleted resources, and return how many were current.
 
-        ``system`` names imports or a program whose records came from the same EHR.
+        ``system`` names imports or a service client whose records came from the same EHR.
 
         Raises:
             FilingError, LabelKeyError, VaultError: try again later.
@@ -125,7 +125,7 @@ class Exports:
         return count
 
     async def _person(self, name: str, stated: bytes, survivor: bytes) -> EhrPerson:
-        """Return a patient. A duplicate without a file comes after its survivor, whose file gets its records."""
+        """Resolve a patient. A duplicate without a chart is listed after its survivor, who gets its records."""
         resource = await self._patient(name, stated)
         person = EhrPerson((resource,) if resource else (), self._ehr.base or UNKNOWN_SERVER)
         if resource and stated and not is_replaced(resource):
@@ -136,7 +136,7 @@ class Exports:
         return person
 
     async def _undo_merge(self, name: str, person: EhrPerson) -> None:
-        """Take a patient out of the file of a survivor whom an earlier export has named."""
+        """Remove a patient from the chart of the survivor that an earlier export named."""
         before = await in_thread(self._data_keys.find_known, _PATIENT + name.encode())
         if before and (successor := successor_of(parse_resource(before))):
             survivor = await self._patient(successor, b"")
@@ -181,7 +181,7 @@ class Exports:
         return earlier
 
     def _remember(self, person: EhrPerson) -> None:
-        """Store the numbers of a patient, and of a duplicate also its survivor."""
+        """Store the MRNs of a patient, and of a duplicate also its survivor."""
         for own_id in person.ids:
             numbers = person.without({*person.ids} - {own_id}).numbers(self._system)
             identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in numbers]

@@ -1,7 +1,7 @@
-"""Finds what was copied for a file under another DID, or by a predecessor of this hospital.
+"""Finds the resources that were copied for a chart under another DID, or by a predecessor of this hospital.
 
-Only a file's list of copies tells which resource a record is. A record that it lacks would outlast its deletion in the
-EHR, and an undone merge would be followed again. Everything here blocks on the disk.
+Only the chart's copy index maps records to EHR resources. A record missing from it would survive its deletion in the
+EHR, and an undone merge would be applied again. Everything here blocks on the disk.
 """
 
 from collections.abc import Iterable, Iterator
@@ -22,11 +22,11 @@ _ADOPTED = "adoptedcopies"
 
 
 def adopt_source(old: DataKeys, own: DataKeys, patients: Iterable[bytes]) -> None:
-    """Keep a predecessor's visits and lists of copies. The lists count once this hospital reads the same EHR."""
+    """Adopt a predecessor's visits and copy indexes. The indexes apply once this hospital reads the same EHR."""
     Histories(own).adopt(old)
     for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
         _adopt(own, patient, _all_lists(old, patient))
-    # A file that nobody has read since it got a number is still listed under the number's former file.
+    # A chart that nobody has read since it got an MRN is still indexed under the MRN's former chart.
     numbers = PatientNumbers(old)
     for patient in patients:
         for number, source in numbers.former_files(patient):
@@ -48,14 +48,14 @@ def _adopted(data_keys: DataKeys, patient: bytes) -> list[Copies]:
 
 
 class FormerCopies:
-    """Completes the lists of one member's files."""
+    """Completes a chart's copy index from the indexes of former charts and of predecessors."""
 
     def __init__(self, context: MemberContext, data_keys: DataKeys, numbers: PatientNumbers, server: str) -> None:
         """``server`` is the address of this hospital's EHR."""
         self._context, self._data_keys, self._numbers, self._server = context, data_keys, numbers, server
 
     def add_to(self, patient: bytes, copies: Copies) -> None:
-        """Add the records that a file has got from other lists, with what those know of the EHR's patients."""
+        """Add the records that a chart has inherited from other indexes, and their data on the EHR's patients."""
         for former in self._lists(patient, copies):
             lacking = ((name, each) for name, each in former.entries.items() if name not in copies.entries)
             # Without a server, the next delivery names the record. Adopted records have lost their sender's ids.
@@ -82,7 +82,7 @@ class FormerCopies:
                     yield adopted
 
     def _record_in(self, patient: bytes, record_id: str) -> str:
-        """Follow a record's moves into a file. Return its id there; empty if it has not arrived."""
+        """Follow a record's moves into a chart. Return its id there; empty if it has not arrived."""
         state, record, seen = self._context.state, IdKind.RECORD.parse(record_id) if record_id else b"", set[bytes]()
         while record and record not in seen and (entry := RECORDS.get(state, record)):
             if entry.patient == patient:

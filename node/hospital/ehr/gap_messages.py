@@ -1,4 +1,4 @@
-"""What hospitals ask and tell each other about the parts of a patient's file that are only in an EHR."""
+"""Peer messages about gaps: the parts of a patient's chart that exist only in an EHR."""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import Annotated
@@ -17,7 +17,7 @@ REREAD_S = 2.0
 
 _Kind = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z]{1,64}\Z")]
 Kinds = Annotated[tuple[_Kind, ...], msgspec.Meta(max_length=64)]
-"""FHIR types. None stand for all."""
+"""FHIR types. Empty means all."""
 
 _CAUSES = {"source.partial": "withheld"}
 """The cause of a gap, by the code of a problem with one type or entry. All other such problems are ``refused``."""
@@ -36,12 +36,12 @@ class Lack(Value, frozen=True):
 
 
 class Question(Value, frozen=True, kw_only=True):
-    """What a reader wants of a file.
+    """Which data of a chart a reader needs, and how fresh it must be.
 
     Attributes:
         fresh: the types that are being read. Those of ``FRESH_KINDS`` must be current.
-        is_own: the patient looks, or somebody who reads for her. That is an occasion to copy the whole file.
-        is_export: she begins an export, so all types must be current.
+        is_own: the reader is the patient or acts for them. This triggers a sync of the whole chart.
+        is_export: the patient begins an export, so all types must be current.
     """
 
     fresh: Kinds = ()
@@ -50,7 +50,7 @@ class Question(Value, frozen=True, kw_only=True):
 
 
 class FileCoverage(Value, frozen=True, kw_only=True):
-    """What a file lacks, and when each type was last read. ``is_rereading``: a current copy is about to come."""
+    """A chart's gaps (``lacks``), and when each type was last read. ``is_rereading``: a refresh is running."""
 
     lacks: Annotated[tuple[Lack, ...], msgspec.Meta(max_length=16)] = ()
     read_ms: Annotated[tuple[tuple[_Kind, Uint], ...], msgspec.Meta(max_length=64)] = ()
@@ -58,13 +58,13 @@ class FileCoverage(Value, frozen=True, kw_only=True):
 
 
 def shown_gap(member: str, lack: Lack) -> RecordGap:
-    """Return a member's lack as readers get it."""
+    """Convert a member's gap to the form in API responses."""
     as_of = show_time_ms(lack.as_of_ms) if lack.as_of_ms else None
     return RecordGap(member=member, cause=lack.cause, types=[*lack.kinds], as_of=as_of)
 
 
 def lack_of(cause: str, kinds: Sequence[str], progress: FileProgress) -> list[Lack]:
-    """Return the lack of some types, with the age of their copy. Return nothing for no types."""
+    """Return one gap for ``kinds``, with the age of their copy; an empty list if ``kinds`` is empty."""
     return [Lack(cause, tuple(kinds), _read_at_ms(kinds, progress))] if kinds else []
 
 
@@ -74,7 +74,7 @@ def _read_at_ms(kinds: Iterable[str], progress: FileProgress) -> int:
 
 
 def lacks_by_problems(problems: Iterable[Problem]) -> list[Lack]:
-    """Return one lack for each cause among a file's problems."""
+    """Return one gap for each cause among a chart's sync problems."""
     kinds = dict[str, dict[str, None]]()
     for problem in problems:
         if problem.code != STAY_UNREAD:
@@ -83,7 +83,7 @@ def lacks_by_problems(problems: Iterable[Problem]) -> list[Lack]:
 
 
 def _cause_of(problem: Problem) -> str:
-    """A problem with the whole file is a doubt about the patient, unless the EHR has refused the search."""
+    """A problem with the whole chart means an uncertain identity, unless the EHR has refused the search."""
     if problem.kind == WHOLE_FILE and problem.code != "source.refused":
         return "identity"
     return _CAUSES.get(problem.code, "refused")

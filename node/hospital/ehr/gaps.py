@@ -1,7 +1,7 @@
-"""Tells each list of a patient's records what it lacks of the hospitals' EHRs, and how old the copies are.
+"""Finds which data in the hospitals' EHRs is missing from a patient's records, and how old the copies are.
 
-A hospital that has not copied anything yet is no custodian on the ledger. So a node asks every hospital that has a
-source. It learns which ones have by asking all of them once.
+A hospital that has copied nothing yet is not a custodian on the ledger. So a node asks every hospital with an EHR
+connection. It learns which ones have one by asking all of them once.
 """
 
 import logging
@@ -30,14 +30,14 @@ from node.ledger.views.rendering import show_time_ms
 REQUEST_TIMEOUT_S = 2.0
 """A clinician waits for this."""
 SILENCE_S = 60.0
-"""How long a member is not asked again if it does not answer, and that is no gap."""
+"""How long an unresponsive member is skipped, if its silence does not count as a gap."""
 _SOURCES = b"members with a source"
 
 log = logging.getLogger("caretrace.source")
 
 
 class GapRequest(Value, frozen=True):
-    """Asks what a patient's file lacks. The asking node has the blocks up to ``height``."""
+    """Requests a chart's gaps. The requesting node has the blocks up to ``height``."""
 
     patient: Bytes32
     height: Uint
@@ -45,7 +45,7 @@ class GapRequest(Value, frozen=True):
 
 
 class GapAnswer(Value, frozen=True):
-    """What is missing; None if the hospital has no source. All other records are registered up to ``height``."""
+    """The coverage; None without an EHR connection. All other records are registered up to ``height``."""
 
     height: Uint
     coverage: FileCoverage | None
@@ -59,14 +59,14 @@ class FirstGapRequest(Value, frozen=True):
 
 
 class FirstLack(Value, frozen=True):
-    """A ``Lack`` in release 0.6.0, which rejects other causes."""
+    """A ``CoverageGap`` in release 0.6.0, which rejects other causes."""
 
     cause: Literal["copying", "unreachable", "refused"]
     kinds: Kinds
 
 
 class FirstGapAnswer(Value, frozen=True):
-    """A ``GapAnswer`` in release 0.6.0."""
+    """A ``GapResponse`` in release 0.6.0."""
 
     has_source: bool
     height: Uint
@@ -89,21 +89,21 @@ _NO_QUESTION = Question()
 
 
 class Completeness(NamedTuple):
-    """What a list of records lacks, and when the hospitals last asked their EHRs."""
+    """The gaps in a list of records, and when the hospitals last read their EHRs."""
 
     gaps: list[RecordGap]
     ehr_copies: list[EhrCopy]
 
 
 class Gaps:
-    """Asks the hospitals what a file lacks, and answers them.
+    """Requests a chart's gaps from the other hospitals, and serves their requests.
 
     Attributes:
-        own: answers for this hospital's EHR. It is None, or returns None, if the hospital has no source.
+        own: returns this hospital's coverage. It is None, or returns None, without an EHR connection.
     """
 
     def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
-        """Begin without a source."""
+        """Begin without an EHR connection."""
         self._context, self._data_keys = context, data_keys
         self.own: Callable[[bytes, Question], Awaitable[FileCoverage | None]] | None = None
         self._sources: set[str] | None = None
@@ -111,17 +111,17 @@ class Gaps:
         self._skipped_until: dict[str, float] = {}
 
     def on_connected(self, member: str) -> None:
-        """Ask a member again. Its node restarts to get a source."""
+        """Stop skipping a member that has reconnected: it may have restarted with an EHR connection."""
         self._without_source.discard(member)
         self._skipped_until.pop(member, None)
 
     async def find(self, patient: bytes, question: Question = _NO_QUESTION) -> Completeness:
-        """Return what a file lacks. Call it before looking at the records: the ledger then has all the others."""
+        """Return a chart's gaps. Call this before listing records: the ledger then has all that are not in a gap."""
         if self._sources is None:
             stored = await in_thread(self._data_keys.find_known, _SOURCES, reads_only=True)
             self._sources = {*_MEMBERS.decode(stored)} if stored else set()
         found, sources, now = dict[str, FileCoverage](), self._sources, trio.current_time()
-        # A hospital can take its first export without a restart, so those of the patient are always asked.
+        # A hospital can import its first export without a restart, so those of the patient are always asked.
         skipped = {member for member, until in self._skipped_until.items() if now < until}
         before, unasked = {*sources}, (self._without_source | skipped) - self._hospitals_of(patient)
 
@@ -138,7 +138,7 @@ class Gaps:
             try:
                 await in_thread(self._data_keys.keep_known, _SOURCES, encode(sorted(sources)))
             except VaultError as error:
-                log.warning("cannot store which members have a source: %s", error)
+                log.warning("cannot store which members have an EHR connection: %s", error)
         return _completeness(found)
 
     async def _coverage_at(self, member: str, patient: bytes, question: Question, sources: set[str]) -> FileCoverage:
@@ -169,11 +169,11 @@ class Gaps:
         try:
             return await self.own(patient, question) if self.own else None
         except VaultError as error:
-            log.error("cannot tell what a patient's file lacks: %s", error)
+            log.error("cannot determine the gaps in a patient's chart: %s", error)
             return _UNREACHABLE
 
     async def _ask(self, member: str, request: GapRequest) -> GapAnswer | None:
-        """Return a member's answer, also if it runs release 0.6.0. Earlier ones have no source."""
+        """Return a member's response, even from release 0.6.0. Earlier releases have no EHR connection."""
         peers, deadline = self._context.peers, trio.current_time() + REQUEST_TIMEOUT_S
         if answer := await GAPS_SERVICE.ask(peers, member, request):
             return answer
@@ -197,7 +197,7 @@ class Gaps:
 
     @GAPS_SERVICE.handler
     async def on_request(self, peer: str, request: GapRequest) -> GapAnswer:
-        """Answer any member. Nothing is said of a patient unless the ledger lets somebody read their file."""
+        """Respond to any member. Reveal nothing about a patient unless the ledger lets somebody read their chart."""
         return await self._answer(peer, request)
 
     @FIRST_GAPS_SERVICE.handler
@@ -215,7 +215,8 @@ class Gaps:
         with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
             is_current = await context.catch_up(request.height)
         person, is_concerned = PEOPLE.get(context.state, patient), context.member in self._hospitals_of(patient)
-        # Attack: a member claims that a patient looks, so that her file is copied and its categories are on the ledger.
+        # Attack: a member falsely claims that the patient is reading, so that a sync puts the chart's categories on the
+        # ledger.
         is_believed = person is not None and acts_for(peer, person.member, context.state)
         question = request.question if is_believed else Question(fresh=request.question.fresh)
         coverage = await self._own_coverage(patient, question) if is_current or not is_concerned else _UNREACHABLE

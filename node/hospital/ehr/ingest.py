@@ -1,6 +1,6 @@
-"""Hands the resources of an EHR to the node's filing, and withdraws those that the EHR has deleted.
+"""Ingests EHR resources as records, and withdraws those that the EHR has deleted.
 
-The EHR's id names the record, as in a PUT. One refused resource holds up no other: it becomes a problem.
+The EHR's id identifies the record, as in a PUT. A rejected resource becomes a sync problem, and blocks no other.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -35,7 +35,7 @@ SYSTEM = "source"
 NEW = "new"
 NOT_PERMITTED = "record.not_permitted"
 NO_FILE = b""
-"""Stands for another person who has no file here."""
+"""Stands for another person who has no chart here."""
 PARCEL_BYTES_MAX = 8 << 20
 _TRANSIENT = (Obstacle.BUSY, Obstacle.TIMED_OUT)
 _DENIED = "the patient is registered at another hospital, and their consent does not let this one add it"
@@ -43,7 +43,7 @@ _GO_ON = Wishes(goes_on=True)
 
 
 class Target(NamedTuple):
-    """The patient whose file is filled, the same person at the EHR, and what is known of the file.
+    """A chart being synchronised: its patient, the same person in the EHR, and its copy index.
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
     """
@@ -57,7 +57,7 @@ class Target(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Resource:
-    """A resource that is ready to be filed. ``lack`` says what did not come with it. ``patient`` is the EHR's id."""
+    """A resource ready for ingest. ``lack`` names a missing attachment or medicine. ``patient`` is the EHR's id."""
 
     type: str
     content: bytes
@@ -69,27 +69,27 @@ class _Resource:
 
 
 class Tally(NamedTuple):
-    """The node's answer about each resource that it has taken, and the problems."""
+    """The ingest outcome of each accepted resource (``answers``), and the problems."""
 
     answers: dict[str, str]
     problems: list[Problem]
 
 
 def digest_of(content: bytes) -> str:
-    """Return what tells whether the EHR has changed a resource."""
+    """Return a hash for detecting whether the EHR has changed a resource."""
     return blake2b(content, digest_size=12).hexdigest()
 
 
 class Intake:
-    """Files the resources of one member's EHR."""
+    """Ingests the resources of one member's EHR."""
 
     def __init__(self, parts: FilingParts) -> None:
-        """File them with a node's parts."""
+        """Use the node's ingest components."""
         self._parts = parts
         self._filing, self._storing = Filing(parts), Storing(parts)
 
     async def file(self, target: Target, resources: Mapping[str, bytes]) -> Tally:
-        """File resources by ``Type/id``, wait for the ledger, and note them in the target's ``copies``.
+        """Ingest resources by ``Type/id``, wait for the commit, and add them to the target's ``copies``.
 
         Binaries and Medications go into the resources that refer to them.
 
@@ -111,8 +111,8 @@ class Intake:
     async def withdraw(self, patient: bytes, record: str, belongs_to: bytes | None = None) -> bool:
         """Mark a record as entered in error, and wait for the ledger. Return False if it was not current.
 
-        If it ``belongs_to`` another patient, or to ``NO_FILE``, its earlier versions open for nobody either.
-        Raises the same errors as ``file``.
+        If it ``belongs_to`` another patient, or to ``NO_FILE``, its earlier versions become unreadable too.
+        Raises the same errors as ``ingest``.
         """
         async with self._parts.turns.wait(patient):
             file = await in_thread(PatientFile, self._parts.known, patient)
@@ -129,7 +129,7 @@ class Intake:
         return made is not None
 
     async def delivered_by(self, patient: bytes, numbers: Collection[str]) -> list[str]:
-        """Return the records of a file whose sender has named the patient by some numbers, and by no other of them."""
+        """Return the records that were delivered under one of these MRNs, and under no other MRN of the chart."""
 
         def find() -> list[str]:
             known, file = self._parts.patient_numbers, PatientFile(self._parts.known, patient)
@@ -142,17 +142,17 @@ class Intake:
         return await in_thread(find) if numbers else []
 
     async def is_frozen(self, patient: bytes) -> bool:
-        """Tell whether a file is frozen. Its holder may be an impostor, who would see each new record's category."""
+        """Tell whether a chart is frozen. An impostor may hold its key, and would see each new record's category."""
         return await in_thread(self._parts.closures.is_frozen, patient, reads_only=True)
 
     async def lost_erasures(self, patient: bytes) -> list[str]:
-        """Return the erased records of a file whose facts are lost, so that the filing cannot recognise them."""
+        """Return a chart's erased records whose identity keys are lost, so that ingest cannot recognise them."""
         known = self._parts.known
         lost = await in_thread(lambda: known.lost.of(patient, known.index_of(patient)))
         return [known.first_of(each) for each in lost if known.is_erased(each)]
 
     async def unreadable(self, target: Target, names: Collection[str]) -> list[str]:
-        """Open the current records of some copied resources. Return the resources whose record is lost or damaged."""
+        """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""
 
         def find() -> list[str]:
             file, lost = PatientFile(self._parts.known, target.patient), self._parts.known.lost
@@ -173,7 +173,7 @@ class Intake:
         return problem(entry, code, detail, self._parts.wall_ms(), candidates)
 
     def _prepare(self, target: Target, resources: Mapping[str, bytes], tally: Tally) -> list[_Resource]:
-        """Insert the parts, and decide how each resource is filed. This blocks."""
+        """Inline Binaries and Medications, and classify each resource. Blocking."""
         server, names, ready = target.person.server, target.person.names, list[_Resource]()
         entries = [
             BundleEntry(name.partition("/")[0], content, f"{server}/{name}", name)
@@ -210,7 +210,7 @@ class Intake:
     async def _deliver(
         self, target: Target, parcel: Sequence[_Resource], resources: Mapping[str, bytes], tally: Tally
     ) -> None:
-        """File a parcel. If it is refused, file its halves."""
+        """Ingest a batch. If it is rejected, bisect it."""
         erased = await self.lost_erasures(target.patient)
         unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
         wishes = _GO_ON._replace(named_by=target.copies.numbers)
@@ -219,7 +219,7 @@ class Intake:
         except (FilingError, FhirError, DeliveryError, DepositError, LabelError) as error:
             if isinstance(error, FilingError) and error.obstacle in _TRANSIENT:
                 raise
-            if isinstance(error, DepositError) or error.code.startswith("tx."):  # The node takes no call now.
+            if isinstance(error, DepositError) or error.code.startswith("tx."):  # No transaction is accepted.
                 raise FilingError(Obstacle.BUSY, error.code, str(error)) from None
             if len(parcel) == 1:
                 tally.problems.append(self.problem(parcel[0].name, error.code, error))
@@ -243,7 +243,7 @@ class Intake:
             return
         if resource.lack and filed.answer != "erased":
             digest = ""
-            detail = f"it was filed without {resource.lack}, which the EHR did not give"
+            detail = f"it was ingested without {resource.lack}, which the EHR did not return"
             tally.problems.append(self.problem(resource.name, "source.part_missing", detail))
         tally.answers[resource.name] = filed.answer
         is_gone = resource.filed.is_withdrawn or filed.answer == "erased"
@@ -273,7 +273,7 @@ def _parcels(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
 
 
 def _entry(target: Target, resource: _Resource, erased: Collection[str], unknown: set[str]) -> Entry:
-    """``erased`` are the file's lost erasures. Of the ``unknown`` ones, its list of copies lacks the resource too."""
+    """``erased`` are the chart's lost erasures. The ``unknown`` ones are missing from its copy index too."""
     filed, answer = resource.filed, target.answers.get(resource.name, "")
     first, last = (int(day.replace("-", "") or 0) for day in (filed.first_day, filed.last_day))
     about = About(

@@ -1,6 +1,6 @@
-"""Notes what a Bulk Data export lacks: the types that it was not asked for or has failed, and what it no longer has.
+"""Tracks the gaps of Bulk Data exports: types that failed or were not requested, and resources that vanished.
 
-An EHR that gives only exports cannot be asked again. So each such lack is a problem until a later export settles it.
+An EHR that only provides exports cannot be queried. So each gap remains a problem until a later export closes it.
 """
 
 from collections.abc import Collection, Iterable
@@ -35,7 +35,7 @@ _MISSING = "a later export no longer has it. If the EHR has deleted it, import t
 class Inventory(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     """The ``names`` of all resources of one patient in an export, and what to do with the ``missing`` ones.
 
-    Only the types in ``kinds`` are compared, or all if there are none; never those that have ``failed``. The file's
+    Only the types in ``kinds`` are compared, or all if there are none; never those that have ``failed``. The chart's
     types in ``covered`` are as old as the export from now on.
     """
 
@@ -61,7 +61,7 @@ class ExportReport(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class Inventories:
-    """Compares one hospital's files with its exports."""
+    """Compares one hospital's charts with its Bulk Data exports."""
 
     def __init__(self, data_keys: DataKeys, targets: Targets, progress: ProgressStore) -> None:
         """Compare nothing yet."""
@@ -75,7 +75,7 @@ class Inventories:
         return self._has_any
 
     async def coverage(self, patient: bytes, kinds: Collection[str]) -> FileCoverage:
-        """Return what the exports lack of a file. Of some types, say how old they are, or that no export had them."""
+        """Return the gaps that exports have left in a chart, and the export time of each of ``kinds``."""
         own, exported = (await self._progress.of(patient)).problems, (await self._progress.copies(patient)).exported
         problems = (*own, *(await self._progress.of(HOSPITAL)).problems)
         lacks = lacks_by_problems(each for each in own if each.code != NOT_EXPORTED)
@@ -100,7 +100,7 @@ class Inventories:
             progress.problems = [*dict.fromkeys((*kept, *new))]
 
     async def compare(self, patient: bytes, person: EhrPerson, inventory: Inventory) -> Tally:
-        """Find the current records of a file that an export no longer has. Types with a newer export are skipped.
+        """Find the current records of a chart that an export no longer has. Types with a newer export are skipped.
 
         Raises:
             FilingError, LabelKeyError, VaultError: try again later.
@@ -124,11 +124,11 @@ class Inventories:
         skipped = {*inventory.failed, *(kind for kind, each in copies.exported.items() if each > inventory.time_ms)}
         if WHOLE_FILE not in inventory.failed:
             copies.exported = copies.exported | dict.fromkeys(sorted({*inventory.covered} - skipped), inventory.time_ms)
-        # A type that the node searches needs no export to stay in step.
+        # A type that the node searches needs no export to stay current.
         skipped |= {*(await self._progress.of(target.patient)).readings}
         if not inventory.missing or WHOLE_FILE in inventory.failed:
             return tally
-        # After a merge, a file has the records of several patients. Copies of earlier releases name none.
+        # After a merge, a chart has the records of several patients. Copies of earlier releases name none.
         own = {*target.person.ids, *([""] if len(copies.patients) == 1 else ())}
         current = (name for name, each in copies.entries.items() if not each.is_withdrawn and each.patient in own)
         for name in _of_kinds({*current} - {*inventory.names}, inventory.kinds, skipped):

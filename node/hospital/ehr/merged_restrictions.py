@@ -10,14 +10,14 @@ from node.hospital.people.unclaimed import Registrar
 
 
 class MergedRestrictions:
-    """Works on one hospital's numbers, because such patients often have no file. Each step can be repeated."""
+    """Copies restrictions between MRNs, because such patients often have no chart. Each step is idempotent."""
 
     def __init__(self, registrar: Registrar, forgetting: Forgetting) -> None:
         """``forgetting`` has the other members keep each change."""
         self._objections, self._protections, self._forgetting = registrar.objections, registrar.protections, forgetting
 
     async def pass_on(self, old: str, new: str, *, is_merge: bool) -> None:
-        """Restrict a number like another one. Unless it ``is_merge``, one patient has only got a new number."""
+        """Copy the restrictions of MRN ``old`` to ``new``. Without ``is_merge``, one patient has only changed MRN."""
         origin = plain_number(old) if is_merge else ""
         if objection := await in_thread(self._objections.find, [old]):
             origin_of_objection = origin or objection.origin
@@ -27,7 +27,7 @@ class MergedRestrictions:
         await self._protections.pass_on(old, new, origin)
 
     async def take_back(self, one: Collection[str], other: Collection[str]) -> None:
-        """End what two patients, each with some numbers, have got from each other."""
+        """Remove the objections and protections that a merge copied between two sets of MRNs."""
         for old, new in (*product(one, other), *product(other, one)):
             if await in_thread(self._objections.find, [new]):
                 await self._forgetting.note_objection([new], "", is_withdrawn=True, origin=plain_number(old))

@@ -1,7 +1,7 @@
-"""Decides which of the EHR's patients a file may be filled from, and takes back what came from anybody else.
+"""Decides which EHR patients belong to a chart, and withdraws the records that came from anybody else.
 
-Each of them must fit the file's name and birth date, or be merged with one who does. If the EHR undoes a merge, the
-other patient is *separated*: the file loses their number and their records, and has a gap until it was checked.
+Each must match the chart's name and birth date, or be merged with one who does. If the EHR undoes a merge, the other
+patient is *separated*: the chart loses their MRN and their records, and has a gap until staff have checked it.
 """
 
 import logging
@@ -26,9 +26,9 @@ log = logging.getLogger("caretrace.source")
 
 
 class Merges:
-    """Compares the files of one member with the patients of its EHR.
+    """Compares the charts of one member with the patients of its EHR.
 
-    Its methods may withdraw records, so they raise the errors of ``Intake.withdraw``.
+    Its methods may withdraw records, so they raise the errors of ``EhrIngester.withdraw``.
     """
 
     def __init__(
@@ -41,13 +41,13 @@ class Merges:
         progress: ProgressStore,
         restrictions: MergedRestrictions,
     ) -> None:
-        """``system`` is that of the hospital's numbers."""
+        """``system`` is the hospital's MRN system."""
         self._system, self._numbers, self._names = system, numbers, names
         self._intake, self._targets, self._progress = intake, targets, progress
         self.restrictions = restrictions
 
     async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[Problem]]:
-        """Return those of the patients that a file's numbers have found who are its person, and the open questions.
+        """Return the ``found`` EHR patients who are the chart's person, and the open problems.
 
         Raises:
             IdentityError: none is, or that is not certain.
@@ -67,13 +67,13 @@ class Merges:
             return person, problems + self._unchecked(target)
 
     async def require_own(self, target: Target) -> list[Problem]:
-        """Check the patient of an export, and return the file's open questions.
+        """Check the patient of an export, and return the chart's open problems.
 
         Raises:
-            IdentityError: they are not the file's person.
+            IdentityError: they are not the chart's person.
         """
         if not target.person.ids:
-            raise IdentityError(UNMERGED, "this patient of the export was separated from the file")
+            raise IdentityError(UNMERGED, "this patient of the export was separated from the chart")
         await self._require_no_other_file(target, target.person)
         if differences := await self._differences(target.patient, target.person, Traits()):
             raise _unconfirmed(differences)
@@ -82,9 +82,9 @@ class Merges:
         return self._unchecked(target)
 
     async def separate(self, patient: bytes, numbers: Collection[str], *, is_checked: bool = False) -> bool:
-        """Take the patient with some numbers out of a file. Return False if the file has nothing to do with them.
+        """Remove the patient with these MRNs from a chart. Return False if the chart has no link to them.
 
-        ``is_checked``: a person has checked the file. The caller makes sure that it keeps a number.
+        ``is_checked``: staff have checked the chart. The caller ensures that it keeps an MRN.
         """
         async with self._targets.open(patient, NOBODY, is_live=False) as target:
             copies = target.copies
@@ -101,7 +101,7 @@ class Merges:
         return True
 
     async def _sort(self, target: Target) -> tuple[list[EhrPerson], list[EhrPerson]]:
-        """Return the groups of merged patients who fit a file, and the others. Separate former merges."""
+        """Return the groups of merged patients who match a chart, and the others. Separate former merges."""
         own, strangers, numbers = list[EhrPerson](), list[EhrPerson](), target.copies.numbers
         groups = sorted(target.person.groups(), key=lambda each: each.rank(self._system, numbers))
         for group in groups:
@@ -121,7 +121,7 @@ class Merges:
         return own, strangers
 
     async def _differences(self, patient: bytes, group: EhrPerson, first: Traits) -> list[str]:
-        """Return why nobody in a group fits a file. ``first`` stands in for the traits that the file lacks."""
+        """Return why nobody in a group matches a chart. ``first`` supplies the traits that the chart lacks."""
         numbers = await in_thread(self._numbers.numbers_of, patient, reads_only=True)
         known, differences = await self._numbers.differences(patient, numbers, _ANYBODY_ELSE), list[str]()
         for traits in group.fullest_traits():
@@ -132,13 +132,13 @@ class Merges:
         return differences
 
     async def _without_other_files(self, target: Target, person: EhrPerson) -> tuple[EhrPerson, list[Problem]]:
-        """Leave out the duplicates that still have a file of their own. Only a person joins two files."""
+        """Skip duplicates that still have their own chart. Only staff can merge two charts."""
         rest, problems = [], []
         for each in person.resources:
             numbers = EhrPerson((each,), person.server).numbers(self._system)
             is_duplicate = is_replaced(each) and {*numbers}.isdisjoint(target.copies.numbers)
             if is_duplicate and await self._numbers.compare(target.patient, numbers) == "another":
-                detail = f"the EHR has merged the patient {_value(numbers[0])}, who has another file here. {_JOIN}"
+                detail = f"the EHR has merged the patient {_value(numbers[0])}, who has another chart here. {_JOIN}"
                 problems.append(self._intake.problem(_entry(numbers[0]), "patient.another", detail))
             else:
                 rest.append(each)
@@ -148,11 +148,11 @@ class Merges:
 
     async def _require_no_other_file(self, target: Target, person: EhrPerson) -> None:
         if await self._numbers.compare(target.patient, person.numbers(self._system)) == "another":
-            detail = f"the EHR's patient also has a number of another patient here. {_JOIN}"
+            detail = f"the EHR's patient also has an MRN of another patient here. {_JOIN}"
             raise IdentityError("patient.another", detail)
 
     async def _separate(self, target: Target, numbers: Collection[str], ids: Collection[str] = ()) -> None:
-        """Withdraw what came from a patient, and then take their numbers away. So an interrupted call is repeated."""
+        """Withdraw what came from a patient, and then take their MRNs away. So an interrupted call is repeated."""
         copies = target.copies
         gone = {*ids, *(each for each, number in copies.patients.items() if number in numbers)}
         await self._withdraw_copies(target, gone)
@@ -165,7 +165,7 @@ class Merges:
         copies.merged = [[each for each in group if each not in gone] for group in copies.merged]
         if new := [each for each in numbers if each not in copies.separated]:
             copies.separated |= dict.fromkeys(sorted(new), False)
-            log.warning("a patient of the EHR was taken out of another person's file; see: caretrace source problems")
+            log.warning("a patient of the EHR was removed from another person's chart; see: caretrace source problems")
 
     async def _withdraw_copies(self, target: Target, ids: Collection[str]) -> None:
         """Close what came from some of the EHR's patients, also what the EHR has deleted since."""
@@ -175,7 +175,7 @@ class Merges:
                 await self._targets.withdraw(target, name, each.record, owner)
 
     def _with_companions(self, patient: bytes, numbers: Collection[str]) -> list[str]:
-        """Return a file's spellings of some numbers, and the other numbers that came only with them. This blocks."""
+        """Return a chart's spellings of these MRNs, and the identifiers that came only with them. Blocking."""
         listed, spellings = self._numbers.numbers_of(patient), {f"{DESK_SYSTEM}|{_value(each)}" for each in numbers}
         leaving = [each for each in listed if each in numbers or each in spellings]
         staying = [
@@ -185,7 +185,7 @@ class Merges:
         return [*(each for each in self._numbers.companions(leaving, only_ids=False) if each not in kept), *leaving]
 
     def _unlink(self, numbers: Sequence[str]) -> None:
-        # The name under these numbers may be that of the file's person.
+        # The name under these MRNs may be that of the chart's person.
         self._names.forget(numbers)
         for each in numbers:
             self._numbers.unlink(each)
@@ -208,7 +208,7 @@ class Merges:
             records = [each.record for each in theirs if each.is_withdrawn]
             detail = (
                 f"the EHR has undone the merge with the patient {_value(number)}, and the node has withdrawn their "
-                f"records. Check the file for records that came without a number, then run: {_command(target, number)}"
+                f"records. Check the chart for records that came without an MRN, then run: {_command(target, number)}"
             )
             problems.append(self._intake.problem(_entry(number), UNMERGED, detail, records))
         return problems
@@ -220,7 +220,7 @@ def _were_merged(target: Target, one: EhrPerson, other: EhrPerson) -> bool:
 
 def _unconfirmed(differences: Sequence[str]) -> IdentityError:
     detail = (
-        f"this hospital knows the number with another {' and '.join(differences) or 'patient'} than the EHR. "
+        f"this hospital knows the MRN with another {' and '.join(differences) or 'patient'} than the EHR. "
         "If it is the same person, confirm it with: caretrace patient name"
     )
     return IdentityError("patient.unconfirmed", detail)

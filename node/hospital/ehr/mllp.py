@@ -1,6 +1,6 @@
-"""Receives messages of HL7 version 2 by MLLP, and acknowledges each one after it was carried out.
+"""Receives HL7 v2 messages over MLLP, and acknowledges each one after processing it.
 
-MLLP has no login and no encryption, and an admission lets clinicians read. So only the listed senders may connect.
+MLLP has no authentication or encryption, and an admission lets clinicians read. So only the listed senders may connect.
 """
 
 import ipaddress
@@ -21,7 +21,7 @@ MESSAGE_S = 60.0
 
 
 class FramingError(Exception):
-    """A sender does not keep to MLLP, or to its limits here."""
+    """A sender has violated MLLP framing, or a limit of this listener."""
 
 
 class Frame(NamedTuple):
@@ -32,7 +32,7 @@ class Frame(NamedTuple):
 
 
 class Listener:
-    """Serves the senders of one hospital."""
+    """Accepts MLLP connections from one hospital's HL7 senders."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Listener:
 
     async def _converse(self, stream: trio.SocketStream, sender: str) -> None:
         if not any(ipaddress.ip_address(sender.partition("%")[0]) in each for each in self._senders):
-            raise FramingError("it is not in source.mllp_senders")
+            raise FramingError("the sender is not in source.mllp_senders")
         if self._connections == CONNECTIONS_MAX:
             raise FramingError(f"{CONNECTIONS_MAX} connections are open already")
         # Otherwise the connections of a sender that was switched off would stay open for good.
@@ -100,7 +100,7 @@ async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, N
             waiting, searched, fault = waiting[end + 1 :], 0, ""
             continue
         if fault or len(waiting) - 1 > MESSAGE_BYTES_MAX:
-            # Read on to its end: a sender that gets no answer repeats the message, and sends no other.
+            # Read on to its end: a sender that gets no ACK repeats the message, and sends no other.
             del waiting[HEAD_BYTES:]
             fault = too_large
         searched = len(waiting)
@@ -108,7 +108,7 @@ async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, N
         with trio.move_on_at(deadline if waiting else math.inf):
             piece = bytes(await stream.receive_some())
         if not piece and waiting:
-            raise FramingError(fault or "a message was not sent to its end")
+            raise FramingError(fault or "a message is incomplete: its MLLP end byte did not arrive")
         if not piece:
             return
         waiting += piece

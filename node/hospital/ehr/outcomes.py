@@ -1,4 +1,4 @@
-"""Reads the OperationOutcomes of an EHR: its words, and whether they mean that results are missing."""
+"""Reads the OperationOutcomes of an EHR: their messages, and whether they mean that results are missing."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -12,7 +12,7 @@ _HARMLESS = {"informational", "not-found"}
 _EPIC_SYSTEM = ".7.2.657369"
 """Each Epic installation has its own OID for its messages. All end like this."""
 _EPIC_HARMLESS = {"4101", "4119", "4122"}
-"""No results; the general note that comes with most answers; an unknown parameter was ignored."""
+"""No results; the general note that comes with most responses; an unknown parameter was ignored."""
 _HARMLESS_WORDS = ("returns no results", "may not contain the entire record", "unknown parameter", "_count")
 
 Json = dict[str, Any]
@@ -53,7 +53,7 @@ def words_of(issue: Json) -> str:
 
 
 def reason_in(answer: Json) -> str:
-    """Return the words of an OperationOutcome or of an OAuth error, as the end of a sentence."""
+    """Return the messages of an OperationOutcome or of an OAuth error, as the end of a sentence."""
     oauth = map(one_line, _texts(answer, "error", "error_description", "detailedmessage"))
     words = [*filter(None, dict.fromkeys((*oauth, *map(words_of, issues_of(answer)))))]
     return f": {'; '.join(words[:WORDS_MAX])}" if words else ""

@@ -1,4 +1,4 @@
-"""Finds a person among the EHR's patients by the hospital's numbers. It all blocks."""
+"""Finds a person among the EHR's patients by MRN. Blocking."""
 
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -61,7 +61,7 @@ class EhrPerson(NamedTuple):
         return PatientNames(ids, identifiers=numbers)
 
     def numbers(self, system: str) -> list[str]:
-        """Return the hospital's numbers of the person, as ``system|value``: first those that are in use."""
+        """Return the person's MRNs, as ``system|value``: first those that are in use."""
         current = sorted(self.resources, key=is_replaced)
         listed = [each for one in current for each in values_at(one, "identifier") if isinstance(each, dict)]
         listed.sort(key=lambda each: each.get("use") == "old")
@@ -69,12 +69,12 @@ class EhrPerson(NamedTuple):
         return [each for each in dict.fromkeys(found) if not is_placeholder(each)]
 
     def number_of(self, own_id: str, system: str) -> str:
-        """Return the number that one of the patients uses. Without one, it is ``|Patient/id``."""
+        """Return the MRN that one of the patients uses. Without one, it is ``|Patient/id``."""
         alone = self.without({*self.ids} - {own_id})
         return next(iter(alone.numbers(system)), f"|Patient/{own_id}")
 
     def rank(self, system: str, numbers: Sequence[str]) -> int:
-        """Return how early the person comes in a file's numbers. A number in use counts before a former one."""
+        """Return the person's position among a chart's MRNs. A current MRN ranks before a former one."""
         in_use = {self.number_of(each, system) for each in self.ids}
         listed = [*(each in in_use for each in numbers), *(each in self.numbers(system) for each in numbers), True]
         return listed.index(True)
@@ -116,16 +116,16 @@ class EhrPerson(NamedTuple):
         return ""
 
     def require_one(self, numbers: Sequence[str]) -> None:
-        """Check that each number belongs to one person at most.
+        """Check that each MRN belongs to one person at most.
 
         Raises:
-            IdentityError: patients who are not merged share a number.
+            IdentityError: patients who are not merged share an MRN.
         """
         people = same_people([(each, ()) for each in self.resources])
         for system, _, value in (each.partition("|") for each in numbers):
             count = sum(any((system, value) in numbers_of(self.resources[at]) for at in each) for each in people)
             if count > 1:
-                detail = f"the EHR has {count} patients with the number {value}; merge them there, or correct a number"
+                detail = f"the EHR has {count} patients with the MRN {value}; merge them there, or correct an MRN"
                 raise IdentityError("source.several_patients", detail)
 
 
@@ -140,10 +140,10 @@ def successor_of(patient: Json) -> str:
 
 
 def find_by_numbers(ehr: Ehr, numbers: Sequence[str]) -> EhrPerson:
-    """Return the patient who has one of the hospital's numbers, with the patients that are merged with them.
+    """Return the patient who has one of these MRNs, with the patients that are merged with them.
 
     Raises:
-        IdentityError: the EHR has nobody with these numbers, or several people with one of them.
+        IdentityError: the EHR has nobody with these MRNs, or several people with one of them.
         EhrError: it does not answer.
     """
     person = find_candidates(ehr, numbers)
@@ -152,18 +152,18 @@ def find_by_numbers(ehr: Ehr, numbers: Sequence[str]) -> EhrPerson:
 
 
 def find_candidates(ehr: Ehr, numbers: Sequence[str], merged: Iterable[Sequence[str]] = ()) -> EhrPerson:
-    """Return all patients that numbers and links lead to. They may be several people.
+    """Return all patients that MRNs and links lead to. They may be several people.
 
     ``merged`` are groups of ids that were merged before. Their members come too, so that an undone merge shows.
 
     Raises:
-        IdentityError: the EHR has nobody with these numbers, or too many.
+        IdentityError: the EHR has nobody with these MRNs, or too many.
         EhrError: it does not answer.
     """
     found = {str(each["id"]): each for number in numbers for each in _with_number(ehr, number)}
     if not found:
         values = " or ".join(each.partition("|")[2] for each in numbers)
-        raise IdentityError("source.no_patient", f"the EHR has no patient with the number {values}")
+        raise IdentityError("source.no_patient", f"the EHR has no patient with the MRN {values}")
     waiting = [*found.values()]
     for each in waiting:
         new = {str(other["id"]): other for other in _merged_with(ehr, each, found) if str(other["id"]) not in found}

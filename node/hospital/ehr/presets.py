@@ -1,7 +1,7 @@
-"""Turns the settings of ``[source]`` into searches, scopes and the types of an export.
+"""Derives searches, scopes and export types from the ``[source]`` settings.
 
-A preset has what one vendor's EHR requires, by its documents. Without one, the node asks as FHIR allows, and after a
-refusal as US Core demands that every server answers.
+A preset holds the documented requirements of one vendor's EHR. Without one, the node sends plain FHIR searches, and
+falls back to the searches that US Core requires every server to support.
 """
 
 from collections.abc import Mapping
@@ -106,7 +106,7 @@ def _narrows(condition: str) -> bool:
 
 
 class Plan:
-    """What the node asks of one hospital's EHR.
+    """The searches, scopes and export types for one hospital's EHR.
 
     Attributes:
         conditions: the operator's parameters for each type that is searched. An empty one leaves them to the node.

@@ -1,6 +1,6 @@
-"""Stores what the node has copied of each patient's file, and what it has refused. It stores no content.
+"""Stores each chart's sync state: which resources were copied, and which were rejected. It stores no content.
 
-The rows are sealed, and backups have them (docs/spec/store.md). A lost row only costs a comparison of the whole file.
+The rows are encrypted, and are in backups (docs/spec/store.md). A lost row only costs a full comparison of the chart.
 """
 
 import logging
@@ -20,14 +20,14 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 PROBLEMS_MAX = 100
 """How many problems of one type are listed for a patient."""
 WHOLE_FILE = "Patient"
-"""The type of a problem that stops the whole file."""
+"""The type of a problem that stops the whole chart."""
 STAY_UNREAD = "source.stay_unread"
 EXPORT_FAILED = "source.export_failed"
 NOT_EXPORTED = "source.not_exported"
 HOSPITAL = b"hospital"
 """Stands for the patient in problems that have none, such as a refused message."""
 COPIES = "sourced"
-"""The kind of the rows with ``Copies``."""
+"""The kind of the rows with a ``CopyIndex``."""
 
 T = TypeVar("T")
 
@@ -35,9 +35,9 @@ log = logging.getLogger("caretrace.source")
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that the EHR has and the patient's file lacks. ``entry`` is ``Type/id``, or a type for a whole search.
+    """EHR data that is missing from a chart. ``entry`` is ``Type/id``, or a type for a whole search.
 
-    ``candidates`` are the records that a question is about.
+    ``candidates`` are the records among which staff must decide.
     """
 
     entry: str
@@ -70,12 +70,12 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """How far one patient's file is in step.
+    """How far one chart is synchronised.
 
     Attributes:
         notices: how often each type was reported as changed.
-        is_requested: an operator wants the file, whether or not anybody may read it.
-        answers: a person's answers to questions, by entry: a record, or ``new``.
+        is_requested: an operator has requested a sync, whether or not anybody may read the chart.
+        answers: staff decisions on ambiguous matches, by entry: a record, or ``new``.
         searched_ids: the EHR's patients whom the ``readings`` are about; none if it was not certain who is meant.
         parts_read_ms: when the Binaries and Medications of each type were last read.
     """
@@ -100,7 +100,7 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
         ]
 
     def note(self, kinds: Iterable[str], *, with_parts: bool = False) -> None:
-        """Note that the EHR has news of some types. ``with_parts``: a Binary may have changed without its resource."""
+        """Mark types as changed in the EHR. ``with_parts``: a Binary may have changed without its resource."""
         for kind in kinds:
             if with_parts:
                 self.parts_read_ms.pop(kind, None)
@@ -121,10 +121,10 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class Copy(msgspec.Struct, frozen=True, array_like=True):
-    """A resource that was filed: its digest, its record, and the EHR's address then. No digest: it is sent again.
+    """An ingested resource: its digest, its record, and the EHR's address then. No digest: it is sent again.
 
     ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known. ``parts`` is the
-    digest of the Binaries and Medications that were filed with it.
+    digest of the Binaries and Medications that were ingested with it.
     """
 
     digest: str
@@ -136,18 +136,18 @@ class Copy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Copies(msgspec.Struct, kw_only=True):
-    """The filed resources of a patient by ``Type/id``, and the patient's numbers at that time.
+    """A chart's ingested resources by ``Type/id``, and its MRNs (``numbers``) at that time.
 
     ``denied`` has the digests of the resources that the patient's consents, up to ``consent``, do not let this hospital
-    add. They are not sent again, because each refusal is a line in the patient's trail.
+    add. They are not sent again, because each refusal is an entry in the patient's audit trail.
 
-    ``patients`` has the number of each patient of the EHR that was found for the file, by id. ``merged`` are the groups
-    of ids that the EHR had merged at the last look. ``separated`` has the numbers of the people who were taken out of
-    the file, and whether a person has checked the file since. ``number`` is the one that the EHR uses for the patient.
+    ``patients`` has the MRN of each EHR patient found for the chart, by id. ``merged`` are the groups of ids that the
+    EHR had merged at the last sync. ``separated`` has the MRNs of the people who were removed from the chart, and
+    whether staff have checked the chart since. ``number`` is the patient's current MRN in the EHR.
 
     ``exported`` has the time of the newest Bulk Data export that had the patient, by type.
 
-    ``ruled_out`` has, by type, the erased records that this hospital has lost, and that no resource of the type is.
+    ``ruled_out`` has, by type, the lost erased records that are known to match no resource of that type.
     """
 
     numbers: tuple[str, ...] = ()
@@ -163,11 +163,11 @@ class Copies(msgspec.Struct, kw_only=True):
 
 
 class ProgressStore:
-    """The progress of all files that are kept in step or have problems. It is also in memory.
+    """Stores the state of all charts that are synchronised or have problems, and caches it in memory.
 
     Attributes:
-        files: by patient. Empty before ``load``; change them only with ``change``.
-        histories: how far the messages about each patient were carried out.
+        files: the charts' states by patient. Empty before ``load``; change them only with ``change``.
+        histories: each patient's visits and processed HL7 messages.
     """
 
     def __init__(self, data_keys: DataKeys) -> None:
@@ -187,12 +187,12 @@ class ProgressStore:
         return self.files
 
     async def of(self, patient: bytes) -> FileProgress:
-        """Return the progress of a file."""
+        """Return a chart's sync state."""
         return (await self.load()).get(patient) or FileProgress()
 
     @asynccontextmanager
     async def change(self, patient: bytes) -> AsyncIterator[FileProgress]:
-        """Give the progress of a file, and then store it. An empty one is removed."""
+        """Yield a chart's sync state for changes, then store it. An empty state is removed."""
         files = await self.load()
         async with self._changing:
             before = files.get(patient) or FileProgress()
@@ -208,11 +208,11 @@ class ProgressStore:
                 files[patient] = progress
 
     async def copies(self, patient: bytes) -> Copies:
-        """Return what was filed for a patient."""
+        """Return a chart's copy index."""
         return await in_thread(read_row, self._copies, patient, Copies, reads_only=True) or Copies()
 
     async def keep_copies(self, patient: bytes, copies: Copies) -> None:
-        """Store what was filed for a patient. Call it only after the ledger has registered the records."""
+        """Store a chart's copy index. Call it only after the ledger has registered the records."""
         await in_thread(self._copies.put, patient, msgspec.msgpack.encode(copies))
 
     def _read_all(self) -> dict[bytes, FileProgress]:
@@ -220,10 +220,10 @@ class ProgressStore:
 
 
 def read_row(rows: SealedRows, patient: bytes, form: type[T]) -> T | None:
-    """Return a list of copies; None if there is none, or it is damaged. This blocks."""
+    """Return a stored copy index; None if there is none, or it is damaged. This blocks."""
     try:
         row = rows.get(patient)
     except (RowDamagedError, DataKeyDamagedError) as error:
-        log.error("the list of a patient's copied resources is damaged, and is made again: %s", error)
+        log.error("the list of a patient's copied resources is damaged, and will be rebuilt: %s", error)
         return None
     return None if row is None else msgspec.msgpack.decode(row, type=form)

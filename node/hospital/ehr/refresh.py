@@ -1,4 +1,4 @@
-"""Asks the EHR again for allergies and medicines when somebody reads them. All readers of a file share one request."""
+"""Refreshes allergies and medications from the EHR when somebody reads them. A chart's readers share one request."""
 
 import logging
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ log = logging.getLogger("caretrace.source")
 
 @dataclass(slots=True)
 class _Reread:
-    """One request for a file. ``deadline`` is on trio's clock."""
+    """One refresh of a chart. ``deadline`` is on trio's clock."""
 
     kinds: Sequence[str]
     began_ms: int
@@ -34,7 +34,7 @@ class _Reread:
 
 
 class Rereads(SingleJob):
-    """Reads each file in a task of its own, so that a slow one holds up no other. The task outlasts its readers."""
+    """Refreshes each chart in its own task, so that a slow one blocks no other. The task outlives its readers."""
 
     name = "source_reread"
     follows_blocks = False
@@ -50,14 +50,14 @@ class Rereads(SingleJob):
         self._limit = trio.CapacityLimiter(REREADS_AT_ONCE)
 
     def outdated(self, patient: bytes, kinds: Sequence[str], progress: FileProgress) -> list[str]:
-        """Return the types whose copy is too old. After a slow answer, its age counts from the end of that answer."""
+        """Return the types whose copy is stale. After a slow refresh, the age counts from its end."""
         since_ms, last = self._context.wall_ms() - self._fresh_ms, self._rereads.get(patient)
         if last and (self.is_worth_waiting(patient) or (not last.has_failed and last.ended_ms >= since_ms)):
             since_ms = min(since_ms, last.began_ms)
         return progress.outdated(kinds, 0, since_ms)
 
     def start(self, patient: bytes, kinds: Sequence[str]) -> None:
-        """Have some types read, unless the file is being read or has just failed."""
+        """Start a refresh of ``kinds``, unless one for this chart is running or has just failed."""
         now_ms = self._context.wall_ms()
         self._rereads = {
             did: each
@@ -75,18 +75,18 @@ class Rereads(SingleJob):
             self.want(None)
 
     async def wait(self, patient: bytes) -> None:
-        """Wait a moment for a file that is being read, but not beyond the deadline of its first reader."""
+        """Wait a moment for a running refresh, but not beyond the deadline of its first reader."""
         reread = self._rereads[patient]
         with trio.move_on_at(min(trio.current_time() + WAIT_S, reread.deadline)):
             await reread.ended.wait()
 
     def is_worth_waiting(self, patient: bytes) -> bool:
-        """Tell whether a file is being read, and its first reader still waits."""
+        """Tell whether a refresh is running, and its first reader still waits."""
         reread = self._rereads.get(patient)
         return reread is not None and not reread.ended.is_set() and trio.current_time() < reread.deadline
 
     def has_failed(self, patient: bytes) -> bool:
-        """Tell whether the last request for a file has ended without an answer."""
+        """Tell whether the last refresh of a chart has failed."""
         reread = self._rereads.get(patient)
         return reread is not None and reread.ended.is_set() and reread.has_failed
 
@@ -98,7 +98,7 @@ class Rereads(SingleJob):
 
     @override
     async def do(self) -> bool:
-        """Read the files that wait, and those that are wanted meanwhile."""
+        """Run the pending refreshes, and those that are requested meanwhile."""
         async with trio.open_nursery() as nursery:
             self._start_tasks(nursery)
         return True

@@ -14,7 +14,7 @@ _SCOPE = re.compile(
 def shortfall(granted: str, kind: str, condition: str) -> str:
     """Say what the ``granted`` scopes leave out of a search with a condition; empty if nothing.
 
-    Scopes that are all of another kind than SMART's tell nothing, so they count as enough.
+    A token without any SMART scope counts as sufficient.
     """
     scopes = [scope for each in re.split(r"\s+", granted) if (scope := _SCOPE.fullmatch(each))]
     own = [each for each in scopes if each["kind"].lower() in ("*", kind.lower()) and _lets_search(each)]

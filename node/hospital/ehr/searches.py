@@ -1,4 +1,4 @@
-"""Finds all resources of one type and one patient, with the parameters that the EHR requires. It all blocks."""
+"""Finds all resources of one type and one patient, with the parameters that the EHR requires. Blocking."""
 
 from collections.abc import Iterable
 
@@ -59,7 +59,7 @@ def _search_each(ehr: Ehr, kind: str, patient: str, conditions: Conditions) -> M
 
 
 def joined(answers: Iterable[Matches]) -> Matches:
-    """Return the resources and the doubts of several searches."""
+    """Combine the resources and the warnings of several searches."""
     resources, doubts = dict[str, bytes](), dict[str, None]()
     for each in answers:
         resources |= each.resources

@@ -1,6 +1,6 @@
-"""Brings one patient's file in step with the EHR, or with a Bulk Data export of it.
+"""Synchronises one patient's chart with the EHR, or with a Bulk Data export of it.
 
-A pull searches type by type, and files only what has changed. A record is withdrawn only if a read shows that the EHR
+A pull searches type by type, and ingests only what has changed. A record is withdrawn only if a read shows that the EHR
 no longer has it for this patient: a search may leave a resource out for many reasons.
 """
 
@@ -40,7 +40,7 @@ from node.ledger.contracts.signers import is_unclaimed
 FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
 """What a physician needs first, in this order."""
 RESULTS = ("DiagnosticReport", "Observation")
-"""They are filed together, because a report passes its labels to its results."""
+"""They are ingested together, because a report passes its labels to its results."""
 STAYS = ("Encounter", "EpisodeOfCare")
 STAYS_READ_MAX = 20
 """If resources name more unknown stays, one search for all stays is quicker than their reads."""
@@ -59,12 +59,12 @@ log = logging.getLogger("caretrace.source")
 
 
 async def ask(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-    """Call a function that waits for the EHR. It takes none of the threads for disks, and a stop does not wait."""
+    """Run a blocking EHR request in a thread. It uses no disk thread, and is abandoned on cancellation."""
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)  # type: ignore[call-arg]
 
 
 class Pulls:
-    """Copies the files of one member's patients."""
+    """Synchronises the charts of one member's patients from its EHR."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class Pulls:
         """Why the last pull of a patient has failed."""
 
     async def obstacle(self, patient: bytes) -> str:
-        """Return the code of the reason why this hospital must not copy a file; empty if it may."""
+        """Return the code of the reason why this hospital must not copy a chart; empty if it may."""
         if not may_add(self._context.state, patient, self._context.member, self._context.wall_ms()):
             return NOT_PERMITTED
         if await self._registrar.has_objected(patient):
@@ -102,7 +102,7 @@ class Pulls:
         return FORGOTTEN if is_forgotten else ""
 
     async def why_unfollowed(self, patient: bytes, *, is_own_look: bool = False) -> str:
-        """Return the cause of the gap of a file that is not kept in step; empty if readers are told nothing.
+        """Return the cause of the gap in a chart that is not synchronised; empty if readers are told nothing.
 
         They are told only if the ledger shows that this hospital knows the patient.
         """
@@ -110,7 +110,7 @@ class Pulls:
         person, obstacle = PEOPLE.get(state, patient), await self.obstacle(patient)
         hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
         is_own = any(acts_for(member, each, state) for each in hospitals)
-        # After a claim, an objector reads her file, and so do those whom she lets in.
+        # A patient who has objected can read their chart after claiming it, and so can those they consent to.
         if (
             obstacle == OBJECTED
             and not is_own_look
@@ -121,7 +121,7 @@ class Pulls:
             return "identity"
         if obstacle:
             return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
-        # The desk has not entered the number, or a restoration has lost it.
+        # The registration desk has not entered the MRN, or it was lost in a restore.
         return "identity" if is_own and not await self.numbers_of(patient) else ""
 
     async def find_labels(self, numbers: Sequence[str]) -> None:
@@ -134,13 +134,13 @@ class Pulls:
         await self._registrar.protections.learn(numbers, marks_of_ehr(person.resources))
 
     async def wanted(self, patient: bytes, *, with_demands: bool = True) -> dict[str, Since]:
-        """Return the types that somebody may read, and this hospital may copy. See ``Occasions``."""
+        """Return the types that somebody may read, and this hospital may copy. See ``SyncTriggers``."""
         is_requested = (await self._progress.of(patient)).is_requested
         found = self.occasions.of(patient, is_requested=is_requested, with_demands=with_demands)
         return found if found and await self.numbers_of(patient) and not await self.obstacle(patient) else {}
 
     async def due(self, patient: bytes) -> list[str] | None:
-        """Return the types to search now. Return None if the file is not kept in step."""
+        """Return the types to search now. Return None if the chart is not synchronised."""
         if not (wanted := self.occasions.with_rereads(patient, await self.wanted(patient))):
             return None
         return outdated(self.kinds, wanted, await self._progress.of(patient), self.fresh_since_ms())
@@ -159,12 +159,12 @@ class Pulls:
             self.failures.pop(patient, None)
             return True
         if failure not in self.failures.values():
-            log.warning("a patient's file cannot be copied from the EHR now; the node retries: %s", failure)
+            log.warning("a patient's chart cannot be copied from the EHR now; the node retries: %s", failure)
         self.failures[patient] = failure
         return False
 
     async def take_export(self, patient: bytes, person: EhrPerson, resources: Mapping[str, bytes]) -> Tally:
-        """File resources of a Bulk Data export.
+        """Ingest resources of a Bulk Data export.
 
         Raises:
             EhrError, FilingError, LabelKeyError, VaultError: try again later.
@@ -197,7 +197,7 @@ class Pulls:
     async def _pull(self, patient: bytes, kinds: Sequence[str]) -> str:
         """Return why a search has failed; empty if none has."""
         if await self._registrar.lacks_tombstones():
-            return "since its start, this node has not yet asked all members for objections and moved numbers"
+            return "since its start, this node has not yet asked all members for objections and moved MRNs"
         due = await self.due(patient)
         if due is None:
             await self._leave(patient)
@@ -216,7 +216,7 @@ class Pulls:
         return failure
 
     async def _identify(self, patient: bytes) -> EhrPerson | None:
-        """Return a file's person at the EHR, and store the questions about them. None: nothing may be copied."""
+        """Identify a chart's person in the EHR, and store any identity problems. None: nothing may be copied."""
         readings, merged = await self._readings(patient, self.kinds), (await self._progress.copies(patient)).merged
         try:
             found = await ask(find_candidates, self._ehr, await self.numbers_of(patient), merged)
@@ -234,7 +234,7 @@ class Pulls:
 
     async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> None:
         async with self._targets.open(patient, person, is_live=True) as target:
-            # Another task may have done it while this one waited for the file.
+            # Another task may have done it while this one waited for the lock.
             if {*group}.isdisjoint(await self.due(patient) or ()):
                 return
             kinds = [kind for kind in group if kind in self.kinds]
@@ -261,7 +261,7 @@ class Pulls:
     async def _refresh_parts(
         self, target: Target, readings: Mapping[str, Reading], unchanged: Mapping[str, bytes], tally: Tally
     ) -> None:
-        """Compare the parts of unchanged resources, after a correction, on request, or if that is long ago."""
+        """Compare the Binaries and Medications of unchanged resources: after a correction, on request, or daily."""
         before = await self._progress.of(target.patient)
         read_ms = {} if before.is_requested else before.parts_read_ms
         due = {kind for kind, each in readings.items() if read_ms.get(kind, 0) < each.time_ms - PARTS_FRESH_MS}
@@ -277,7 +277,7 @@ class Pulls:
     async def _compare_parts(
         self, target: Target, name: str, content: bytes, tally: Tally, given: Mapping[str, bytes]
     ) -> None:
-        """File an unchanged resource again if one of its parts has changed."""
+        """Ingest an unchanged resource again if one of its Binaries or Medications has changed."""
         before, named = target.copies.entries[name], {*self._referred(content, PART_TYPES)}
         if before.is_withdrawn or not named:
             return
@@ -326,7 +326,7 @@ class Pulls:
     async def _file(
         self, target: Target, changed: Mapping[str, bytes], tally: Tally, given: Mapping[str, bytes]
     ) -> None:
-        """File resources with their stays and parts, in batches that fit into memory. ``given`` are not read again."""
+        """Ingest resources and what they refer to, in batches that fit into memory. ``given`` are not read again."""
         stays = await self._stays(target, changed, tally) if self._ehr.base else {}
         batch, size_bytes = dict[str, bytes](), 0
         for place, (name, content) in enumerate([*stays.items(), *changed.items()], 1):
@@ -345,7 +345,7 @@ class Pulls:
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
 
     async def _parts(self, content: bytes, batch: Mapping[str, bytes], given: Mapping[str, bytes]) -> dict[str, bytes]:
-        """Return the Binaries and Medications of a resource that a batch lacks. The intake names missing ones."""
+        """Return the Binaries and Medications of a resource that a batch lacks. Ingest reports missing ones."""
         found, waiting = dict[str, bytes](), [content]
         for each in waiting:
             for name in self._referred(each, PART_TYPES):
@@ -358,7 +358,7 @@ class Pulls:
         return found
 
     async def _stays(self, target: Target, changed: Mapping[str, bytes], tally: Tally) -> dict[str, bytes]:
-        """Return the stays that resources refer to, and that are not filed yet. A stay's labels hold for all of it."""
+        """Return the referenced encounters that are not ingested yet. Their labels apply to all their resources."""
         found, tried, waiting, is_searched = dict[str, bytes](), dict[str, str](), [*changed.items()], False
         for name, content in waiting:
             for stay in await in_thread(self._stays_of, content):
@@ -371,7 +371,7 @@ class Pulls:
                     waiting += [each for each in more.items() if each[0] not in found]
                     found |= more
                 if why := tried.get(stay):
-                    detail = f"it was filed without the labels of its stay, which cannot be read: {why}"
+                    detail = f"it was ingested without the labels of its encounter, which cannot be read: {why}"
                     tally.problems.append(self._intake.problem(name, STAY_UNREAD, detail))
         return {name: each for name, each in found.items() if name not in changed and _has_changed(target, name, each)}
 
@@ -389,7 +389,7 @@ class Pulls:
 
     def _stays_of(self, content: bytes) -> list[str]:
         named = [*self._referred(content, STAYS)]
-        # The intake names a resource that cannot be parsed.
+        # Ingest reports a resource that cannot be parsed.
         with suppress(FhirError, ValueError, RecursionError):
             named += [each for each in stays_by_identifier(parse_resource(content)) if each.partition("?")[0] in STAYS]
         return named
@@ -419,10 +419,10 @@ class Pulls:
             codes = Counter(each.code for each in progress.problems if each not in before)
         if codes:
             counts = ", ".join(f"{count} {code}" for code, count in codes.items())
-            log.warning("a patient's file lacks entries of the EHR (%s); see: caretrace source problems", counts)
+            log.warning("a patient's chart is missing EHR resources (%s); see: caretrace source problems", counts)
 
     async def _leave(self, patient: bytes) -> None:
-        """Stop keeping a file in step. The next occasion finds its problems again."""
+        """Stop synchronising a chart. The next sync trigger finds its problems again."""
         async with self._progress.change(patient) as progress:
             # Without a search, they are those of an export.
             progress.problems = [] if progress.readings else progress.problems

@@ -1,4 +1,4 @@
-"""Tells which types of a patient's file somebody may read, and whether this hospital may add to it."""
+"""Tells which resource types of a chart somebody may read, and whether this hospital may add to it."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -21,7 +21,7 @@ from node.ledger.contracts.treatment import load_treatment
 from node.ledger.views.rendering import chain
 
 DEMAND_MS = 3_600_000
-"""How long a file is kept in step after its patient has looked at it, or a study was exported."""
+"""How long a chart stays synchronised after its patient's own access, or after a study's export."""
 
 _CONSENTS_MAX = 1 << 40
 _OF_RESULTS = ("laboratory", "imaging", "vital-signs", "procedure", "genetics", "note")
@@ -30,7 +30,7 @@ _USUAL_CATEGORIES = {kind: (name,) for name, each in CATEGORIES.items() for kind
     "DocumentReference": ("document", "note", "imaging"),
     "Observation": _OF_RESULTS,
 }
-"""The categories under which resources of a type are filed. Other types may have any."""
+"""The categories under which resources of a type are registered. Other types may have any."""
 
 
 class Since(NamedTuple):
@@ -49,9 +49,9 @@ class _Demand(NamedTuple):
 
 
 class Occasions:
-    """The reasons to copy a file: those on the ledger, and the demands that only this node knows of.
+    """Decides when a chart is synchronised from the EHR: by the ledger's state, and by this node's local demands.
 
-    Demands are kept only in memory. After a restart, the next look or export repeats them.
+    Demands are kept only in memory. After a restart, the next access or export repeats them.
 
     Attributes:
         kinds: the searched types, and those that readers expect.
@@ -74,7 +74,7 @@ class Occasions:
         return {kind: Since(heights.get(kind, 0), times.get(kind, 0)) for kind in heights | times}
 
     def demand(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> None:
-        """Have some types of a file kept in step for a while, and searched if they were not since a time."""
+        """Keep ``kinds`` synchronised for a while, and require a search of them no older than ``since_ms``."""
         now_ms, demands = self._context.wall_ms(), self._demands
         while demands and demands[oldest := next(iter(demands))].until_ms <= now_ms:
             del demands[oldest]
@@ -84,7 +84,7 @@ class Occasions:
 
     @contextmanager
     def rereading(self, patient: bytes, kinds: Iterable[str], since_ms: int) -> Iterator[None]:
-        """Within the block, ``with_rereads`` wants some types searched since a time. That is no occasion by itself."""
+        """Within this context, ``with_rereads`` requires a search since ``since_ms``. This alone triggers no sync."""
         self._rereads[patient] = dict.fromkeys(kinds, since_ms)
         try:
             yield
@@ -98,7 +98,7 @@ class Occasions:
 
 
 def outdated(kinds: Iterable[str], wanted: Mapping[str, Since], progress: FileProgress, since_ms: int) -> list[str]:
-    """Return those of some types that are wanted, and were not searched since then, or not since ``since_ms``."""
+    """Return the wanted types whose last search is older than they require, or than ``since_ms``."""
     return [
         kind
         for kind in kinds
@@ -107,7 +107,7 @@ def outdated(kinds: Iterable[str], wanted: Mapping[str, Since], progress: FilePr
 
 
 def kinds_of(categories: Collection[str] | None, kinds: Iterable[str]) -> list[str]:
-    """Return those of some types that are filed under one of some categories. None stands for all categories."""
+    """Return those of ``kinds`` that belong to one of the categories. None means all categories."""
     named = {*CATEGORIES} if categories is None else {*categories}
     return [kind for kind in kinds if not named.isdisjoint(_USUAL_CATEGORIES.get(kind, CATEGORIES))]
 
@@ -125,7 +125,7 @@ def occasions_in(block: CommittedBlock) -> list[bytes]:
 
 
 def _opened_at(state: StateReader, patient: bytes, kinds: Sequence[str], member: str, now_ms: int) -> dict[str, int]:
-    """Return the types that a consent, treatment or emergency opens, each with the height of the newest one.
+    """Return the types that a consent, treatment or emergency makes readable, each with the height of the newest one.
 
     A later consent that lets the member add records counts too: the ledger may have refused some before.
     """

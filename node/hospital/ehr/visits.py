@@ -18,7 +18,7 @@ from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 DAY_MS = 86_400_000
 KEPT_MS = 365 * DAY_MS
 KEPT_MAX = 256
-"""How many visits, and how many messages, are kept under one number."""
+"""How many visits, and how many messages, are kept under one MRN."""
 _PURPOSE = b"CARETRACE/visits/1"
 _FORMER_KEYS = b"keys of adopted visits"
 
@@ -48,7 +48,7 @@ class History(msgspec.Struct):
     protected_s: int = 0
 
     def current(self, protections: Mapping[str, bool], event_s: int) -> dict[str, bool]:
-        """Note the protections of a message. Return them without the ends that are older than a protection."""
+        """Record a message's protections. Return them without the removals that predate the newest protection."""
         if any(protections.values()):
             self.protected_s = max(self.protected_s, event_s)
         return {name: is_set for name, is_set in protections.items() if is_set or not 0 < event_s < self.protected_s}
@@ -62,7 +62,7 @@ class History(msgspec.Struct):
         return known.state == "ended"
 
     def admit(self, key: str, visit: Visit) -> None:
-        """Note an admission. A visit that was a stay remains one until its end, like its treatment."""
+        """Record an admission. An inpatient visit stays inpatient until it ends, like its treatment."""
         known = self.visits.pop(key, None)
         if known and known.state == "open":
             reason = known.reason if known.reason == "inpatient" else visit.reason
@@ -73,7 +73,7 @@ class History(msgspec.Struct):
             self.visits[key] = visit
 
     def discharge(self, key: str, visit: Visit, since_ms: int) -> Reason | None:
-        """Note the end of a visit. Return the kind of treatment that ends with it; None if another visit needs it.
+        """Record the end of a visit. Return the kind of treatment that ends with it; None if another visit needs it.
 
         Visits without a message ``since_ms`` do not count: many never get a discharge.
         """
@@ -99,7 +99,7 @@ class History(msgspec.Struct):
 
 
 class Histories:
-    """Stores the histories by the hospital's numbers, also of patients without a file. All methods block."""
+    """Stores visit histories by MRN, including those of patients without a chart. All methods block."""
 
     def __init__(self, data_keys: DataKeys) -> None:
         """Read nothing yet."""
@@ -129,7 +129,7 @@ class Histories:
         return self._digest(text) if text else ""
 
     def of(self, numbers: Sequence[str], texts: Sequence[str] = ()) -> History:
-        """Return what is known under all numbers of a patient. Also a predecessor's ``texts`` have their ``key``."""
+        """Return the merged history of a patient's MRNs. A predecessor's digests of ``texts`` become our own."""
         keys = [*self._former_keys(), b""]
         own = {self._digest(text, key): self.key(text) for key in keys for text in texts}
         found = [self._read(self._digest(each, key).encode()) for key in keys for each in dict.fromkeys(numbers)]
@@ -142,7 +142,7 @@ class Histories:
         )
 
     def keep(self, numbers: Sequence[str], history: History) -> None:
-        """Store a history under the numbers of a message."""
+        """Store a history under the MRNs of a message."""
         visits, messages = [*history.visits.items()][-KEPT_MAX:], [*history.messages.items()][-KEPT_MAX:]
         newest = History(dict(visits), dict(messages), history.protected_s)
         with self._rows.store.together():
@@ -167,6 +167,6 @@ class Histories:
         try:
             row = self._rows.get(name)
         except (RowDamagedError, DataKeyDamagedError) as error:
-            log.error("the list of a patient's visits is damaged, and begins again: %s", error)
+            log.error("the list of a patient's visits is damaged, and was reset: %s", error)
             return History()
         return msgspec.msgpack.decode(row, type=History) if row else History()

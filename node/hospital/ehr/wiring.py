@@ -1,4 +1,4 @@
-"""Connects the parts that read a hospital's EHR, and reports how they are doing."""
+"""Wires the components that read a hospital's EHR, and reports their status."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -31,7 +31,7 @@ LATE_S = 900.0
 
 
 class SourceFigures(NamedTuple):
-    """The files that are kept in step, those that wait, for how long, and the problems that a person must see."""
+    """Counts of synchronised charts, waiting charts and open problems, and the longest delay."""
 
     followed: int
     waiting: int
@@ -40,7 +40,7 @@ class SourceFigures(NamedTuple):
 
 
 class Source:
-    """One hospital's way to its EHR. Without ``source.fhir``, it takes only exports and messages."""
+    """One hospital's connection to its EHR. Without ``source.fhir``, it accepts only exports and HL7 messages."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class Source:
         gaps: Gaps,
         sleep: Callable[[float], object] = wait,
     ) -> None:
-        """Connect the parts, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
+        """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
         data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, Intake(filing)
         self.ehr = ehr = Ehr(home, settings, context.wall_ms, sleep)
@@ -84,7 +84,7 @@ class Source:
             gaps.own = self.coverage.of_exports
 
     async def request(self, patient: bytes, answers: dict[str, str]) -> None:
-        """Have a whole file compared now, whether or not anybody may read it. ``answers`` settle its questions."""
+        """Request a full sync of a chart, even if nobody may read it. ``answers`` resolve ambiguous matches."""
         async with self.progress.change(patient) as progress:
             progress.answers |= answers
             progress.is_requested = bool(self.pulls.kinds)
@@ -115,9 +115,9 @@ class Source:
         if self.ehr.outage:
             return f"the EHR cannot be read: {self.ehr.outage}"
         if figures.delay_s > LATE_S:
-            return f"files have waited {figures.delay_s / 60:.0f} minutes for the EHR: caretrace source status"
+            return f"charts have waited {figures.delay_s / 60:.0f} minutes for the EHR: caretrace source status"
         return (
-            f"entries of the EHR were refused ({figures.problems}): caretrace source problems"
+            f"some EHR data could not be ingested ({figures.problems}): caretrace source problems"
             if figures.problems
             else ""
         )

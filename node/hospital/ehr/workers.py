@@ -1,4 +1,4 @@
-"""Decides when files are copied. Three followers work side by side, so that an emergency waits for no other file."""
+"""Schedules chart syncs. Three workers run concurrently, so that an emergency waits for no other chart."""
 
 import heapq
 from collections.abc import Iterable, Sequence
@@ -20,17 +20,17 @@ CHECK_S = 60.0
 
 
 class Turns:
-    """Lets a follower copy a few files in each round. Files that have failed go last, so that they hold up no other."""
+    """Picks a few charts for each round of a worker. Failed charts go last, so that they block no other."""
 
     def __init__(self, follower: Follower[bytes], pulls: Pulls, at_once: int) -> None:
-        """Work for ``follower``."""
+        """Schedule the jobs of one worker."""
         self._follower, self._pulls, self._at_once = follower, pulls, at_once
         self._failed: dict[bytes, int] = {}
         self.urgent: set[bytes] = set()
         """The patients for whom somebody is waiting."""
 
     async def take(self, patients: Sequence[bytes]) -> list[bytes]:
-        """Copy the next files, and return the unfinished patients."""
+        """Synchronise the next charts, and return the unfinished patients."""
         chosen = heapq.nsmallest(
             self._at_once, patients, key=lambda each: (self._failed.get(each, 0), each not in self.urgent)
         )
@@ -48,7 +48,7 @@ class Turns:
 
 
 class WholeFiles(PatientFollower):
-    """Copies a whole file after a consent, a treatment or an emergency, and after a message of the EHR."""
+    """Synchronises a whole chart after a consent, a treatment or an emergency, and after a message of the EHR."""
 
     name = "source_files"
     stored_as = b"patients for the source"
@@ -61,12 +61,12 @@ class WholeFiles(PatientFollower):
 
     @override
     def keys_in(self, block: CommittedBlock) -> list[bytes]:
-        """Return the patients of new occasions."""
+        """Return the patients with a new sync trigger."""
         return occasions_in(block)
 
     @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
-        """Copy the next files."""
+        """Synchronise the next charts."""
         return await self.turns.take(patients)
 
 
@@ -76,7 +76,7 @@ class FirstFacts(Follower[bytes]):
     name = "source_first"
 
     def __init__(self, context: MemberContext, pulls: Pulls, files: WholeFiles) -> None:
-        """``files`` does the rest of each file."""
+        """``files`` does the rest of each chart."""
         super().__init__(context)
         self._pulls, self._files = pulls, files
 
@@ -87,7 +87,7 @@ class FirstFacts(Follower[bytes]):
 
     @override
     async def keys_due(self) -> Iterable[bytes]:
-        """Return nothing: ``WholeFiles`` finds what a node has missed, and a search makes it urgent again."""
+        """Return nothing: ``FullSyncWorker`` finds what a node has missed, and a search makes it urgent again."""
         return ()
 
     @override
@@ -101,27 +101,27 @@ class FirstFacts(Follower[bytes]):
         if due and await self._pulls.pull(patient, due[:1]):
             self.want(patient)
         else:
-            # After a failure too: the other follower goes on with the other types, and retries this one.
+            # After a failure too: the other worker goes on with the other types, and retries this one.
             self._files.want(patient)
         return True
 
 
 class Refreshes(Follower[bytes]):
-    """Compares each file that somebody may read with the EHR again, and checks that an idle EHR still answers."""
+    """Periodically synchronises each readable chart, and checks that an idle EHR still responds."""
 
     name = "source_refresh"
     rescan_s = CHECK_S
     needs_current_ledger = True
 
     def __init__(self, context: MemberContext, pulls: Pulls, progress: ProgressStore, ehr: Ehr, system: str) -> None:
-        """``system`` is that of the hospital's numbers."""
+        """``system`` is the hospital's MRN system."""
         super().__init__(context)
         self._pulls, self._progress, self._ehr, self._system = pulls, progress, ehr, system
         self._turns = Turns(self, pulls, REFRESHES_AT_ONCE)
 
     @override
     async def keys_due(self) -> list[bytes]:
-        """Return the files that were last compared ``refresh_minutes`` ago, or have news."""
+        """Return the charts that were last synchronised ``refresh_minutes`` ago, or are marked as changed."""
         if self._ehr.outage or self._context.wall_ms() - self._ehr.answered_ms >= CHECK_S * 1000 / 2:
             try:
                 await ask(self._ehr.search, by_identifier("Patient", f"{self._system}|caretrace-check"))
@@ -130,10 +130,10 @@ class Refreshes(Follower[bytes]):
         since_ms, files = self._pulls.fresh_since_ms(), await self._progress.load()
         followed = ((patient, each) for patient, each in files.items() if each.readings or each.notices)
         old = [patient for patient, each in followed if each.outdated(self._pulls.kinds, 0, since_ms)]
-        # A file whose consents open only some types always lacks the others.
+        # A chart whose consents cover only some types always lacks the others.
         return [patient for patient in old if await self._pulls.due(patient) != []]
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Compare the next files."""
+        """Synchronise the next charts."""
         return await self._turns.take(keys)
