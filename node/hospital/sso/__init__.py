@@ -1,9 +1,10 @@
 """Single sign-on: the node acts for users who have signed in at the hospital's OpenID provider.
 
 ``tokens`` checks users' tokens by the rules of ``presets``, with the keys of ``provider``. ``service_clients`` has the
-tokens of OAuth clients, and ``openid_client`` signs users in for the pages. ``schemas`` describes the requests.
+tokens of OAuth clients, and ``openid_client`` signs users in for the pages. ``schemas`` describes the token socket's
+requests, and ``socket_folder`` checks its folder.
 
-``people`` keeps users' keys, signs with them, and writes the login journals. ``access``, ``consent`` and ``emergency``
+``users`` holds users' keys, signs with them, and writes the login journals. ``access``, ``consent`` and ``emergency``
 carry out their requests. ``staff_roles`` has the registration desk and the privacy officers. ``confirmations`` tells
 the ledger which records were received.
 """

@@ -73,7 +73,7 @@ log = logging.getLogger("caretrace.logins")
 
 HOUR_S = 3600
 TRANSFER_PATIENCE = 6
-"""How many times its patience a read may take while records arrive. The gateway waits a minute for the node."""
+"""How many times ``PATIENCE_S`` a read may take while records arrive. The gateway waits a minute for the node."""
 MARGIN_MS = 5000
 """A permit that ends within this time is not reused."""
 CHECKED_BYTES_MAX = 64 * 1024
@@ -123,7 +123,7 @@ class _ExpectedDecision(NamedTuple):
 
 
 class _PendingRequest(NamedTuple):
-    """The call that requested a record, the record's position in it, and the end of the token that asked."""
+    """The transaction that requested a record, the record's position in it, and the token's expiry."""
 
     sent: SentCall
     place: int
@@ -136,7 +136,7 @@ class _PendingRequest(NamedTuple):
 
     @property
     def until_s(self) -> int:
-        """Until when a block may include the call."""
+        """Until when a block may include the transaction."""
         return self.sent.until_s
 
 
@@ -148,7 +148,7 @@ class _Usable(NamedTuple):
 
 
 class _BatchKey(NamedTuple):
-    """The values that all records of one call must share."""
+    """The values that all records of one transaction must share."""
 
     patient: bytes
     custodian: str
@@ -164,7 +164,7 @@ class _SentBatch(NamedTuple):
 
 
 class Reads:
-    """Signs and decrypts for readers, with the keys that this node keeps for them."""
+    """Requests permits and unwraps data keys for SSO users, with the keys that this node holds for them."""
 
     def __init__(
         self,
@@ -226,7 +226,7 @@ class Reads:
         together = defaultdict[tuple[bool, _BatchKey], list[_PermitKey]](list)
         for wanted, (case, code) in foreseen.items():
             together[bool(code), _BatchKey(new[wanted].patient, new[wanted].custodian, case)].append(wanted)
-        # Refusals have calls of their own, and come last, so that they cannot fail what is permitted.
+        # Refusals have transactions of their own, and come last, so that they cannot fail what is permitted.
         send = partial(self._send, who, is_announced=is_announced)
         sendings = [partial(send, common, some) for (is_shut, common), some in together.items() if not is_shut]
         for each in await all_at_once(sendings):
@@ -253,7 +253,7 @@ class Reads:
                 self._pending_refusals.append(sent)
             await self._take(who, sent, permits, refused)
         except LoginError as error:
-            # If the ledger has refused the whole call, it has only counted the refusals.
+            # If the ledger has refused the whole transaction, it has only counted the refusals.
             if error.failure is not Failure.NOT_PERMITTED:
                 log.warning("a refused read of %s may be missing in the trail: %s", encode_did(who.did), error.code)
 
@@ -300,7 +300,7 @@ class Reads:
         is_new: bool = True,
         is_announced: bool = False,
     ) -> _SentBatch:
-        """Submit one call for records of one patient at one custodian. Count them if the request ``is_new``."""
+        """Submit one transaction for records of one patient at one custodian. Count them if the request ``is_new``."""
         if is_new:
             self._count(who.did, len(wanted))
         login = self._journal.noted(who.login) or await in_thread(self._journal.note, who.login, self._now_s)
@@ -413,7 +413,7 @@ class Reads:
         return self._services.wall_ms() // 1000
 
     async def keys(self, who: Acting, accesses: Sequence[str]) -> Keys:
-        """Request records from their custodians, and decrypt the keys that they seal to the reader.
+        """Request records from their custodians, and unwrap the data keys that they wrap for the reader.
 
         For permits of an earlier login, such as before a token was renewed, the node requests new ones.
 
@@ -513,7 +513,7 @@ class Reads:
         return {IdKind.ACCESS.id(access): each for access, each in (dict.fromkeys(permits, slow) | found).items()}
 
     async def _cancel_when_stalled(self, scope: trio.CancelScope, missing: Callable[[], Iterable[bytes]]) -> None:
-        """Give up on custodians that send nothing. Keys come with up to 1 MiB of contents, which a slow line delays."""
+        """Give up on custodians that send nothing. Keys come with up to 1 MiB of contents, which a slow link delays."""
         for _ in range(TRANSFER_PATIENCE):
             await trio.sleep(PATIENCE_S)
             if not self._services.reader.is_receiving(missing()):
@@ -533,7 +533,7 @@ class Reads:
         return permits
 
     def _served_together(self, permits: Mapping[bytes, AccessEntry]) -> Iterable[dict[bytes, AccessEntry]]:
-        """Group permits so that one call can contain each group: same patient, purpose and emergency."""
+        """Group permits so that one transaction can contain each group: same patient, purpose and emergency."""
         groups = defaultdict[tuple[bytes, str, bytes | None], dict[bytes, AccessEntry]](dict)
         for access, permit in permits.items():
             groups[self._record(permit).patient, permit.purpose, permit.case][access] = permit
@@ -545,7 +545,7 @@ class Reads:
         return record
 
     def _opened(self, who: Acting, read: OpenedRead, permit: AccessEntry) -> OpenedRecord | LoginError:
-        """Decrypt a data key that a custodian has sealed to the reader."""
+        """Unwrap a data key that a custodian has wrapped for the reader."""
         release = Release(
             chain_id=self._services.custodian.chain_id,
             access=read.access,
@@ -559,7 +559,7 @@ class Reads:
         try:
             return OpenedRecord(open_data_key(who.keys.sealing, read.sealed_key, release).hex(), read.data)
         except SealError as error:
-            return LoginError(Failure.BAD_CUSTODIAN, error.code, f"the custodian's key: {error}")
+            return LoginError(Failure.BAD_CUSTODIAN, error.code, f"cannot unwrap the custodian's data key: {error}")
 
     def confirm_if_intact(self, who: Acting, read: ReadRecord) -> ReadRecord:
         """Check a small content against its commitment, and confirm it soon. That saves the reader a request."""
@@ -608,7 +608,7 @@ def _purpose_of(who: Acting, asked: str) -> str:
     if asked and asked not in purposes:
         raise ScopeError("token.purpose", f"the token is for {', '.join(purposes) or 'no known purpose'}, not {asked}")
     if not purposes:
-        raise ScopeError("token.purpose", "the token names no purpose of use that HL7 has")
+        raise ScopeError("token.purpose", "the token names no valid HL7 purpose of use")
     return asked or purposes[0]
 
 
@@ -625,7 +625,7 @@ def _refused(record: str, code: str, transaction: bytes | None = None) -> Unread
 def not_served(error: WithheldError | CustodianUnreachableError) -> LoginError:
     """Return the error for a reader whose record or key is not available."""
     if isinstance(error, CustodianUnreachableError):
-        detail, hint = f"{error}; so since {show_time_ms(error.since_ms)}", "ask again while the permit lives"
+        detail, hint = f"{error}; unreachable since {show_time_ms(error.since_ms)}", "retry before the permit expires"
         return LoginError(Failure.UNAVAILABLE, error.code, detail, hint=hint, retry_after_s=SOON_S)
     return LoginError(_WITHHELD.get(error.code, Failure.NOT_PERMITTED), error.code, str(error), hint=USUAL_HINT)
 
@@ -651,7 +651,7 @@ class JointReads:
     """Reads several records for a person who is logged in."""
 
     def __init__(self, services: Services, reads: Reads, emergencies: Emergencies) -> None:
-        """Use a node's parts."""
+        """Use a node's services."""
         self._services = services
         self._reads = reads
         self._emergencies = emergencies
@@ -767,7 +767,7 @@ class JointReads:
     ) -> dict[str, Permit]:
         """Read records of one patient into ``found``. Return the permits that the custodian has refused, by record."""
         wanted = PermitRequest(records=tuple(records), purpose=purpose, case=case)
-        # A crowd's single reads share blocks anyway, and each announcement costs a request.
+        # Concurrent single reads share blocks anyway, and each announcement costs a request.
         is_announced = self._reading == 1 or len(records) > 1
         permitted = await self._reads.permit(who, wanted, traces_refusals=traces, is_announced=is_announced)
         # A record outside the emergency keeps its first refusal.
@@ -799,11 +799,11 @@ class JointReads:
         )
 
 
-# --- The records that a search has to open ----------------------------------------------------------------------------
+# --- The records that a search has to decrypt -------------------------------------------------------------------------
 
 
 async def find_candidates(services: Services, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
-    """Name the next records of a search, without opening them. The patient's trail shows this look at the list.
+    """List the next records of a search without decrypting them. The listing appears in the patient's trail.
 
     Raises:
         LoginError: the person may read nothing of this patient, or the request is not valid.
@@ -850,7 +850,7 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
 
 
 async def _select_with_gaps(services: Services, request: SearchRequest) -> tuple[Completeness, Selection]:
-    """Ask for a file's gaps and for its records in one round trip.
+    """Ask for a chart's gaps and for its records in one round trip.
 
     Once the gaps are known, this node's ledger has all other records. If it got new ones, the search is repeated.
     """

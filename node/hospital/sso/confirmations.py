@@ -14,16 +14,16 @@ from node.ledger.contracts.entries import ACCESSES, RECORDS
 
 
 class OwedConfirmations(OwedCalls):
-    """Gathers the received permits for a second, and then signs one call for each reader and patient.
+    """Batches received permits for a second, then signs one transaction for each reader and patient.
 
-    Its folder is the key of the permits that are not signed yet. Only a crash of the node loses these.
+    The folder's path is the job for the permits that are not signed yet. Only a crash of the node loses these.
     """
 
     name = "owed_confirmations"
     gather_s = 1.0
 
     def __init__(self, context: MemberContext, folder: Path, seed_for: Callable[[bytes], bytes | None]) -> None:
-        """Store the calls in ``folder``."""
+        """Store the transactions in ``folder``."""
         super().__init__(context, folder, seed_for)
         self._received: dict[bytes, bytes] = {}
         self._sent: list[Transaction] = []
@@ -43,7 +43,7 @@ class OwedConfirmations(OwedCalls):
 
     @override
     async def work(self, keys: Sequence[Path]) -> list[Path]:
-        """Submit the gathered confirmations, and look after the stored ones."""
+        """Submit the gathered confirmations, and retry the stored ones."""
         if self._received:
             await self._context.submit([signed.envelope for signed in await self._store_gathered()])
         return await super().work([key for key in keys if key != self._folder])
@@ -55,15 +55,15 @@ class OwedConfirmations(OwedCalls):
         return signed
 
     def _under_way(self) -> set[bytes]:
-        """Return the permits in calls that no block has yet."""
+        """Return the permits in transactions that are still pending."""
         ledger = self._context.ledger
         self._sent = [each for each in self._sent if not ledger.contains(each.id) and not self._has_expired(each)]
         calls = (each.arguments for each in self._sent)
         return {access for call in calls if isinstance(call, ReceiveReads) for access in call.accesses}
 
     def _calls(self) -> Iterator[tuple[ReceiveReads, bytes]]:
-        """Take the gathered permits, and yield their calls with the seeds."""
-        # The ledger refuses a whole call if one of its permits is confirmed already.
+        """Drain the batched permits, and yield their payloads with the signing seeds."""
+        # The ledger refuses a whole transaction if one of its permits is confirmed already.
         under_way = self._under_way()
         state, groups = self._context.state, dict[tuple[bytes, bytes, str, bytes | None], list[bytes]]()
         received, self._received = self._received, {}

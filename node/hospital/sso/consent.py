@@ -16,13 +16,13 @@ class ConsentRequests:
     """Signs requests for a consent with the keys that this node keeps."""
 
     def __init__(self, services: Services, calls: Calls, journal: LoginJournal) -> None:
-        """Use a node's parts."""
+        """Use a node's services."""
         self._services = services
         self._calls = calls
         self._journal = journal
 
     async def ask(self, who: Acting, request: ConsentRequest) -> ConsentRequestId:
-        """Ask a patient. The words are sealed to them, to their hospital, and to the person who asks.
+        """Ask a patient for a consent. The message is encrypted to them, their hospital and the requester.
 
         Raises:
             LoginError: the ledger refuses, for example because this person has asked before, or has not decided.

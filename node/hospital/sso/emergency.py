@@ -1,4 +1,4 @@
-"""Opens emergencies, and agrees to those of other hospitals, for people who have just logged in."""
+"""Starts break-glass access, and vouches for that of other hospitals, for users with a recent login."""
 
 from caretrace.keys.encryption import SealError, Words, seal_words
 from caretrace.protocol.block import Outcome
@@ -33,10 +33,10 @@ _WITH_OWN_KEYS = (
 
 
 class Emergencies:
-    """Opens emergencies, and finds open ones."""
+    """Opens emergencies (break-glass access), vouches for them, and finds the active ones."""
 
     def __init__(self, services: Services, calls: Calls, journal: LoginJournal) -> None:
-        """Use a node's parts."""
+        """Use a node's services."""
         self._services = services
         self._ledger = services.ledger
         self._calls = calls
@@ -97,7 +97,7 @@ class Emergencies:
         outcome = await self._calls.commit(Vouch(*about, login), [who.keys.signing])
         require_ok(outcome)
         (event,) = outcome.events
-        assert isinstance(event, EmergencyVouched), "this is the only event of the call"
+        assert isinstance(event, EmergencyVouched), "this is the only event of the transaction"
         return Agreement(transaction=outcome.id.hex(), until_s=event.until_ms // 1000)
 
     def _require_fresh(self, who: Acting) -> None:
@@ -114,7 +114,7 @@ class Emergencies:
         )
 
     def _sealed(self, who: Acting, patient: bytes, words: str) -> tuple[SealedWords, ...]:
-        """Seal words to the patient, and to every member that is notified of the emergency.
+        """Encrypt the justification to the patient, and to every member that is notified of the emergency.
 
         If only this member knows the patient, another member reviews the emergency.
         """

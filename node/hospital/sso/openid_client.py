@@ -65,7 +65,7 @@ class Attempt:
 
 
 class Tokens(msgspec.Struct, frozen=True):
-    """The provider's answer to a code or a refresh token."""
+    """The provider's response to an authorization code or a refresh token."""
 
     access_token: str = ""
     refresh_token: str | None = None
@@ -105,7 +105,7 @@ class OpenIdClient:
     def logout_address(self, tokens: Tokens) -> str:
         """Return the address at which a person's session at the provider ends (OpenID Connect RP-Initiated Logout).
 
-        Providers want the ID token in it. It opens nothing there, and the gateway accepts none from outside.
+        Providers want the ID token in it. It grants no access there, and the gateway accepts none from outside.
 
         Raises:
             ProviderError: the provider names no such address.
@@ -215,7 +215,7 @@ class OpenIdClient:
     def _address(self, endpoint: str) -> str:
         address = str(self.document.get(endpoint, ""))
         if not is_private_address(address):
-            raise ProviderError(f"{self.issuer} has named no {endpoint} with https://")
+            raise ProviderError(f"{self.issuer} publishes no {endpoint} with https://")
         return address
 
 

@@ -1,7 +1,7 @@
-"""Acts on the ledger for people who log in at the hospital: enrols them, keeps their keys, and signs their calls.
+"""Acts on the ledger for SSO users: enrols them, holds their keys, and signs their transactions.
 
-It also writes the journals of logins and of calls signed for an office. ``node.hospital.access_log.login_journal``
-reads them.
+It also writes the journals of logins and of transactions signed for a staff role.
+``node.hospital.access_log.login_journal`` reads them.
 """
 
 import errno
@@ -101,7 +101,7 @@ _KEPT: Form[_KeptKey] = Form(_KeptKey, _FILE_BYTES_MAX)
 
 
 class StaffKeys:
-    """The folder with people's keys."""
+    """Stores each user's keys in an encrypted file."""
 
     def __init__(
         self, folder: Folder, encryption_key: bytes, encryption_secrets: Sequence[bytes], on_new: Callable[[int], None]
@@ -188,7 +188,7 @@ def _subject(name: str) -> bytes:
     return b"staff-key/" + name.encode()
 
 
-# --- Signing calls ----------------------------------------------------------------------------------------------------
+# --- Signing transactions ---------------------------------------------------------------------------------------------
 # Requests to read, emergencies and enrolments are signed once: they must not take effect after their caller has gone,
 # and a caller that stays asks again. The confirmation of a read is signed again until it is committed.
 
@@ -201,7 +201,7 @@ _OWED = "not yet in force; no action is needed, because this node signs it again
 
 
 class SentCall(NamedTuple):
-    """A submitted call, and until when (seconds since 1970) a block may include it."""
+    """A submitted transaction, and until when (seconds since 1970) a block may include it."""
 
     tx_id: bytes
     until_s: int
@@ -209,15 +209,15 @@ class SentCall(NamedTuple):
 
 
 class Calls:
-    """Signs calls for people whose keys this node keeps, submits them, and waits for their outcome."""
+    """Signs and submits transactions for users whose keys this node holds, and waits for their outcome."""
 
     def __init__(self, services: Services, folder: Path, keys: StaffKeys) -> None:
-        """Submit calls through a node's parts. Those that are signed again are stored in ``folder``."""
+        """Transactions that are retried until they commit are stored in ``folder``."""
         self._services = services
         self.owed = OwedConfirmations(services.context, folder, keys.signing_seed)
 
     async def commit(self, call: Value, seeds: Sequence[bytes]) -> Outcome:
-        """Submit a call and return its outcome, which may be a refusal.
+        """Submit a payload and return its outcome, which may be a refusal.
 
         Raises:
             LoginError: as for ``send`` and ``wait``.
@@ -233,7 +233,7 @@ class Calls:
     async def send(
         self, call: Value, seeds: Sequence[bytes], announce: Callable[[bytes], Awaitable[None]] | None = None
     ) -> SentCall:
-        """Sign a call with all of ``seeds`` and submit it. The member pays.
+        """Sign a payload with all of ``seeds`` and submit it. The member pays.
 
         ``announce`` gets the envelope first, and may have another member submit it.
 
@@ -255,7 +255,7 @@ class Calls:
         raise _refused(answer)
 
     async def wait(self, sent: SentCall, hint: str = "") -> Outcome:
-        """Return the outcome of a call. ``hint`` tells the caller what happens if it takes too long.
+        """Return the outcome of a transaction. ``hint`` tells the caller what happens if it takes too long.
 
         Raises:
             LoginError: no block will include it, or none has included it in time.
@@ -266,7 +266,7 @@ class Calls:
         return outcome
 
     async def settle(self, sent: SentCall | None) -> None:
-        """Wait for an earlier call, if it is still pending. Clients repeat a request if the answer takes too long.
+        """Wait for an earlier transaction, if it is still pending. Clients repeat a slow request.
 
         Raises:
             LoginError: a block may still include it.
@@ -275,7 +275,7 @@ class Calls:
             await self.wait(sent)
 
     def is_pending(self, sent: SentCall) -> bool:
-        """Tell whether a call is in no block yet, and a block may still include it."""
+        """Tell whether a transaction is in no block yet, and a block may still include it."""
         if sent.until_s < self._services.wall_ms() // 1000:
             return False
         return not self._services.ledger.contains(sent.tx_id) and not self._services.commits.why_dropped(sent.tx_id)
@@ -283,7 +283,11 @@ class Calls:
     def _not_committed(self, tx_id: bytes, hint: str) -> LoginError:
         if code := self._services.commits.why_dropped(tx_id):
             return LoginError(
-                Failure.CONFLICT, code, "no block will include the call", hint=USUAL_HINT, transaction=tx_id.hex()
+                Failure.CONFLICT,
+                code,
+                "the transaction was dropped, and will not be committed",
+                hint=USUAL_HINT,
+                transaction=tx_id.hex(),
             )
         reasons = "; ".join(self._services.why_not_ready())
         if reasons:
@@ -303,10 +307,10 @@ def _refused(answer: Rejection) -> LoginError:
 
 
 def require_ok(outcome: Outcome) -> None:
-    """Check that the ledger has accepted a call.
+    """Check that the ledger has accepted a transaction.
 
     Raises:
-        LoginError: it has refused the call.
+        LoginError: it has refused the transaction.
     """
     if outcome.code != "ok":
         field, detail = explain(outcome)
@@ -320,7 +324,7 @@ ENROLLED_S = 30 * 86_400
 RENEWED_S = 7 * 86_400
 CLOCK_S = 60
 OPENED_S = 30
-"""For so long, a person's opened keys are used again. The ledger is asked each time whether they are still valid."""
+"""How long a user's decrypted keys are cached. Their validity is checked on the ledger at each use."""
 ROLES_NAMED = 10
 
 
@@ -335,7 +339,7 @@ class LoggedInPerson:
 
 @dataclass(frozen=True)
 class Acting(LoggedInPerson):
-    """The same, with the keys that sign and decrypt for them."""
+    """A logged-in person, with the keys that sign and decrypt for them."""
 
     keys: StaffKey
 
@@ -380,7 +384,7 @@ class People:
         """Return a person's entry, for requests that do not need their keys. On their first login, enrol them.
 
         Raises:
-            ScopeError, LoginError: as for ``act``.
+            ScopeError, LoginError: as for ``identify_with_keys``.
         """
         self._require_role(login)
         did = await self.find(login)
@@ -421,11 +425,8 @@ class People:
             raise ScopeError("token.role", why_no_role(login))
         needed, in_force = DECLARED[EnrolWithKeeper].since, version_in_force(self._services.ledger.state)
         if in_force < needed:
-            detail = (
-                f"people who log in at the hospital can act from protocol version {needed} on; "
-                f"the network follows version {in_force}"
-            )
-            hint = "the members vote for it: see docs/upgrading.md"
+            detail = f"single sign-on requires protocol version {needed}; the network follows version {in_force}"
+            hint = "the members must vote for the upgrade: see docs/upgrading.md"
             raise LoginError(Failure.CONFLICT, "login.protocol_too_old", detail, hint=hint)
 
     async def _open(self, login: Login) -> StaffKey:
@@ -520,13 +521,13 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 class LoginJournal:
-    """Stores the proof of each login before the ledger names it, and who had a call signed for an office.
+    """Stores the proof of each login before the ledger refers to it, and who requested each staff signature.
 
     It blocks on the disk.
     """
 
     def __init__(self, folder: Path, encryption_key: bytes) -> None:
-        """Write to files in ``folder``, which must exist, and seal each entry to the member's key."""
+        """Write to files in ``folder``, which must exist, and encrypt each entry to the member's key."""
         self._encryption_key = encryption_key
         self._folder = folder
         self._writing = Lock()
@@ -563,7 +564,7 @@ class LoginJournal:
             return digest
 
     def note_signature(self, signature: Signature) -> None:
-        """Store who had a call signed.
+        """Store who had the hospital sign a transaction.
 
         Raises:
             LoginError: the disk is full, or cannot be written. Then nobody must get the signature.
@@ -576,7 +577,7 @@ class LoginJournal:
         try:
             self._write(path, line)
         except OSError as error:
-            code, hint = "disk.failed", "look at the node's disk"
+            code, hint = "disk.failed", "check the node's disk"
             if error.errno in _FULL:
                 code, hint = "disk.full", "free some space on the node's disk"
             detail = f"the node cannot write its login journal: {path}: {error.strerror}"

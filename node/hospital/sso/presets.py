@@ -1,6 +1,6 @@
 """Turns the settings of ``[gateway]`` into rules for tokens, and into the pages' request for a login.
 
-A preset has what one kind of provider does by its documents. Each of its parts has a setting that replaces it.
+A preset holds the documented behaviour of one kind of provider. A setting can override each of its values.
 """
 
 import re
@@ -101,7 +101,7 @@ def people_rules(settings: GatewaySettings) -> PeopleRules:
 
 
 def pages_settings(settings: GatewaySettings, ca: str) -> PagesSettings:
-    """Return what the gateway needs to log people in. ``ca`` is the provider's private authority, as PEM."""
+    """Return what the gateway needs to log people in. ``ca`` is the provider's private CA, as PEM."""
     audiences = _audiences(settings)
     usual = {name: value.format(audience=audiences[0]) for name, value in PRESETS[settings.preset].parameters.items()}
     parameters = usual | {name: str(value) for name, value in settings.parameters.items()}

@@ -1,4 +1,4 @@
-"""Asks the hospital's OpenID provider for its discovery document, its keys and a person's roles, and keeps them."""
+"""Fetches and caches the OpenID provider's discovery document, its keys, and users' roles."""
 
 import logging
 import re
@@ -34,7 +34,7 @@ log = logging.getLogger("caretrace.logins")
 
 
 # --- Fetching the provider's keys -------------------------------------------------------------------------------------
-# These functions block. ``KnownProvider`` calls them in a thread.
+# These functions block. ``CachedProvider`` calls them in a thread.
 
 TIMEOUT_S = 5.0
 ANSWER_BYTES_MAX = 1 << 20
@@ -44,7 +44,7 @@ _BEARER = re.compile(r"[!-~]+")
 
 
 class ProviderError(Exception):
-    """The OpenID provider does not answer, or its answer cannot be used."""
+    """The OpenID provider does not respond, or its response cannot be used."""
 
     code = "provider.unreachable"
 
@@ -64,7 +64,7 @@ class OtherIssuerError(ProviderError):
 
 @dataclass(frozen=True, slots=True)
 class Provider:
-    """What a provider publishes: its discovery document and its keys. ``ca`` is its private authority, as PEM.
+    """What a provider publishes: its discovery document and its keys. ``ca`` is its private CA, as PEM.
 
     ``secret`` is that of the pages' client, if the provider signs ID tokens with it.
     """
@@ -76,7 +76,7 @@ class Provider:
 
 
 class Proof(NamedTuple):
-    """The token that proves a login. With an ID token comes the ``access_token`` that opens the provider's userinfo."""
+    """The token that proves a login. With an ID token comes the ``access_token`` for the provider's userinfo."""
 
     token: str
     is_id_token: bool = False
@@ -126,7 +126,7 @@ def rules_for(provider: Provider, rules: PeopleRules) -> PeopleRules:
 
 
 def authority(ca: Path | None) -> str:
-    """Return the certificates of the provider's private authority as PEM; empty if it has none.
+    """Return the certificates of the provider's private CA as PEM; empty if it has none.
 
     Raises:
         ProviderError: the file cannot be used.
@@ -176,7 +176,7 @@ def discover(issuer: str, ca: str = "", query: str = "", *, needs_keys: bool = T
         raise OtherIssuerError(issuer, found.get("issuer"))
     address = str(found.get("jwks_uri"))
     if not is_private_address(address) or urlsplit(address).scheme != urlsplit(issuer).scheme:
-        raise ProviderError(f"{issuer} names no address with https:// for its keys (jwks_uri)")
+        raise ProviderError(f"{issuer} publishes no https:// URL for its keys (jwks_uri)")
     try:
         return Provider(found, read_keys(fetch(address, ca), needs_keys=needs_keys), ca)
     except ValueError as error:
@@ -184,7 +184,7 @@ def discover(issuer: str, ca: str = "", query: str = "", *, needs_keys: bool = T
 
 
 def fetch(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, str] | None = None) -> bytes:
-    """Return the provider's answer to a GET, or to a POST of ``form``. ``ca`` is a private authority as PEM, or empty.
+    """Return the provider's response to a GET, or to a POST of ``form``. ``ca`` is a private CA as PEM, or empty.
 
     Raises:
         ProviderError: it refuses, or does not answer in time.
@@ -201,12 +201,12 @@ def fetch(url: str, ca: str, form: bytes | None = None, headers: Mapping[str, st
     except (OSError, HTTPException, ValueError) as error:
         if isinstance(cause := getattr(error, "reason", None), ssl.SSLCertVerificationError):
             detail = f"the certificate of {url} is not trusted ({cause.verify_message})"
-            raise ProviderError(f"{detail}; if a private authority has issued it, name that in gateway.ca") from None
+            raise ProviderError(f"{detail}; if a private CA has issued it, set gateway.ca") from None
         raise ProviderError(f"{url} does not answer: {error}") from None
 
 
 def _reason_in(answer: HTTPResponse) -> str:
-    """Return what an error answer says about its cause, after a colon; empty if it is no OAuth error."""
+    """Return what an error response says about its cause, after a colon; empty if it is no OAuth error."""
     try:
         reason = oauth_error(msgspec.json.decode(answer.read(_ERROR_BYTES_MAX), type=dict[str, Any]))
     except (OSError, HTTPException, ValueError, msgspec.DecodeError, RecursionError):

@@ -1,9 +1,9 @@
-"""The token socket's routes, requests, answers and failures. The gateway imports this file, so it has no I/O.
+"""The token socket's routes, requests, responses and errors. The gateway imports this module, so it has no I/O.
 
-The node answers on a Unix socket, ``run/gateway.sock`` in its home. Each request but ``CONFIGURATION`` and ``TOKEN``
+The node listens on a Unix socket, ``run/gateway.sock`` in its home. Each request but ``CONFIGURATION`` and ``TOKEN``
 carries the access token that the client sent to the gateway: ``Authorization: Bearer …``. The node's other routes are
-in docs/http.md: people may use every GET route that concerns them, and programs some, by their scopes. Refusals are
-problem details with a stable ``code``, as on all routes. 401 and 403 also have the header ``WWW-Authenticate``, and
+in docs/http.md: users may use every GET route that concerns them, and service clients some, by their scopes. Refusals
+are problem details with a stable ``code``, as on all routes. 401 and 403 also have the header ``WWW-Authenticate``, and
 429, 503 and 504 have ``Retry-After``.
 """
 
@@ -29,7 +29,7 @@ _YEAR_9999_ENDS_S = 253_402_300_799
 CONFIGURATION = "/configuration"
 """GET: returns ``Configuration``."""
 TOKEN = "/token"  # noqa: S105 - a path
-"""POST a form (RFC 6749) with a program's assertion: returns ``IssuedToken`` or ``TokenRefusal``."""
+"""POST a form (RFC 6749) with a service client's assertion: returns ``IssuedToken`` or ``TokenRefusal``."""
 GATEWAY_REPORT = "/gateway-report"
 """POST ``GatewayReport``, without a token, every ``REPORT_EVERY_S``. Returns an empty object."""
 REPORT_EVERY_S = 10.0
@@ -47,7 +47,7 @@ READINGS = "/readings"
 does not ask the ledger about records that it would refuse. So software that fetches ahead leaves no
 refusals in the patient's trail. With ``?confirm=true``, the node checks small contents, and confirms them itself."""
 CANDIDATES = "/candidates"
-"""POST ``CandidateRequest``: returns ``Candidates``, the records that a search has to open with ``READINGS``."""
+"""POST ``CandidateRequest``: returns ``Candidates``, the records that a search has to read with ``READINGS``."""
 CANDIDATES_MAX = 1000
 CONSENT_REQUESTS = "/consent-requests"
 """POST ``ConsentRequest``: returns ``ConsentRequestId``. The patient sees the request on their page."""
@@ -69,7 +69,7 @@ CONTENT = "/v1/accesses/{access}/content"
 
 REPORT_ACCESSES, DECLARE_TREATMENTS = "system/AuditEvent.c", "__declare-treatments"
 NAMED_SCOPES = (REPORT_ACCESSES, DECLARE_TREATMENTS)
-"""A program has these only if its settings name them. No other scope includes them, and they grant nothing else.
+"""Scopes that a service client gets only by name. No other scope includes them, and they grant nothing else.
 
 SMART reserves two underscores for a server's own scopes.
 """
@@ -86,9 +86,9 @@ def is_scope(text: str) -> bool:
 
 
 def grants(scope: str, context: str, resource_type: str, act: str) -> bool:
-    """Tell whether a SMART scope grants an act (one of ``cruds``) on a FHIR resource type.
+    """Tell whether a SMART scope grants an interaction (one of ``cruds``) on a FHIR resource type.
 
-    ``context`` is ``user`` for people and ``system`` for programs. A scope with a filter, such as
+    ``context`` is ``user`` for people and ``system`` for service clients. A scope with a filter, such as
     ``user/Observation.rs?category=laboratory``, grants nothing, because the node does not apply filters.
     """
     found = _SCOPE.fullmatch(scope)
@@ -101,7 +101,7 @@ _DISCOVERY = "https://openid.net/specs/openid-connect-discovery-1_0.html#Provide
 
 
 class PagesSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The address of the pages for staff, and their client at the provider. ``ca`` is a private authority, as PEM.
+    """The address of the pages for staff, and their client at the provider. ``ca`` is a private CA, as PEM.
 
     ``parameters`` go into each request for a login. The node accepts access tokens for one of ``audiences``. An older
     node states neither.
@@ -121,7 +121,7 @@ class PagesSettings(msgspec.Struct, frozen=True, kw_only=True):
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     """The node's member, and where clients get tokens.
 
-    ``fhir_url`` is the FHIR server's address for people, and the audience of their tokens. Programs use
+    ``fhir_url`` is the FHIR server's address for people, and the audience of their tokens. Service clients use
     ``programs_url`` as the server's address, and get their tokens at ``token_url``, which the gateway passes to
     ``TOKEN``. ``provider`` is the discovery document of the OpenID provider at ``issuer``. ``protocol_version`` is the
     ledger's, by its newest block, and ``record_bytes_max`` the size of the largest body of ``POST /v1/records``.
@@ -147,7 +147,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GatewayReport(msgspec.Struct, frozen=True):
-    """A gateway's sign of life. ``certificates`` has the end of each that it uses, in seconds since 1970, by name."""
+    """A gateway's heartbeat. ``certificates`` has the expiry of each that it uses, in seconds since 1970, by name."""
 
     certificates: Annotated[
         dict[Annotated[str, msgspec.Meta(max_length=4096)], Annotated[int, msgspec.Meta(ge=0, le=_YEAR_9999_ENDS_S)]],
@@ -156,7 +156,7 @@ class GatewayReport(msgspec.Struct, frozen=True):
 
 
 class IssuedToken(msgspec.Struct, frozen=True, kw_only=True):
-    """A program's access token (RFC 6749, 5.1)."""
+    """A service client's access token (RFC 6749, 5.1)."""
 
     access_token: str
     token_type: str
@@ -165,19 +165,19 @@ class IssuedToken(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TokenRefusal(msgspec.Struct, frozen=True, kw_only=True):
-    """The reason why a program gets no token (RFC 6749, 5.2)."""
+    """The reason why a service client gets no token (RFC 6749, 5.2)."""
 
     error: str
     error_description: str
 
 
 class Who(msgspec.Struct, frozen=True, kw_only=True):
-    """The person or program that a token belongs to, and what it permits.
+    """The person or service client that a token belongs to, and what it permits.
 
-    ``did`` is a person's DID. It is None for programs, and until the person's first request that requires one.
+    ``did`` is a person's DID. It is None for service clients, and until the person's first request that requires one.
     ``role`` is None if the node's settings have no role that the provider states; ``why_no_role`` then explains it.
     ``purposes`` are those for which a person may read, the default first. ``token_id`` is the token's ``jti``, for the
-    hospital's own log. ``subject`` identifies a person at the provider; ``fhir_user`` may be empty.
+    hospital's access log. ``subject`` identifies a person at the provider; ``fhir_user`` may be empty.
     """
 
     is_person: bool
@@ -194,7 +194,7 @@ class Who(msgspec.Struct, frozen=True, kw_only=True):
     logged_in_s: int | None = None
 
     def may(self, resource_type: str, act: str) -> bool:
-        """Tell whether the scopes grant an act (one of ``cruds``) on a FHIR resource type."""
+        """Tell whether the scopes grant an interaction (one of ``cruds``) on a FHIR resource type."""
         context = "user" if self.is_person else "system"
         return any(grants(scope, context, resource_type, act) for scope in self.scopes)
 
@@ -202,8 +202,9 @@ class Who(msgspec.Struct, frozen=True, kw_only=True):
 class StaffLogin(msgspec.Struct, frozen=True, kw_only=True):
     """A person at the pages for staff. ``person`` identifies them across logins.
 
-    ``did`` is None if they only work in an office. ``may_vouch``: their role and the protocol version let them agree to
-    another hospital's emergency. With ``draft_key`` (hexadecimal), a page encrypts what they have typed when it locks.
+    ``offices`` are their staff roles, and ``did`` is None if they work only in those. ``may_vouch``: their role and the
+    protocol version let them agree to another hospital's emergency. With ``draft_key`` (hexadecimal), a page encrypts
+    what they have typed when it locks.
     """
 
     person: str
@@ -292,7 +293,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Confirmation(msgspec.Struct, frozen=True):
-    """The node has taken a confirmation. The answer has no fields."""
+    """The node has accepted a confirmation of receipt. The response has no fields."""
 
 
 class ReadingRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -362,7 +363,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     """A record that the caller may read, the id of its ``first`` version, and its position: the lowest comes first.
 
     ``kind`` is its FHIR type: empty if it is no resource, None if its custodian has not told. ``entry`` is what
-    ``GET /v1/records/{record}`` returns, in a search for DocumentReferences. ``is_counted``: opening it may use up a
+    ``GET /v1/records/{record}`` returns, in a search for DocumentReferences. ``is_counted``: reading it may use up a
     read of a consent with limits.
     """
 
@@ -407,7 +408,7 @@ class ConsentRequestId(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EmergencyRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Opens an emergency: ``reason`` is an HL7 code such as OVRER, ``words`` describe what happened."""
+    """Opens an emergency: ``reason`` is an HL7 code such as OVRER, ``words`` is the justification."""
 
     patient: str
     reason: str
@@ -436,7 +437,7 @@ class Emergency(msgspec.Struct, frozen=True, kw_only=True):
 
 
 # --- Failures ---------------------------------------------------------------------------------------------------------
-# ``node.servers.token_socket.routes`` turns them into answers.
+# ``node.servers.token_socket.routes`` turns them into responses.
 
 SOON_S = 1
 """The shortest wait before another try."""
@@ -445,7 +446,7 @@ USUAL_HINT = None
 
 
 class Failure(Enum):
-    """What has happened to a request."""
+    """The category of a failed request, which decides its HTTP status."""
 
     INVALID = auto()
     NOT_PERMITTED = auto()
@@ -463,7 +464,7 @@ class LoginError(Exception):
     """A request with a valid token has failed.
 
     ``code`` is stable, and ``detail`` gives the reason without any secret. ``field`` names the wrong argument, ``hint``
-    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are for programs.
+    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are machine-readable.
     """
 
     def __init__(
@@ -498,7 +499,7 @@ class Unread(NamedTuple):
 
 
 def typed(thing: IdKind, text: str, field: str) -> bytes:
-    """Read a whole id of one kind."""
+    """Parse a complete id of one kind from a request's field."""
     try:
         return thing.parse(text)
     except DecodeError as error:
@@ -506,7 +507,7 @@ def typed(thing: IdKind, text: str, field: str) -> bytes:
 
 
 def person(text: str, field: str) -> bytes:
-    """Read a DID."""
+    """Parse a DID from a request's field."""
     try:
         return parse_did(text)
     except DidError as error:

@@ -1,7 +1,7 @@
-"""Issues tokens to the hospital's programs, and tells their tokens from those of people.
+"""Issues tokens to the hospital's service clients (``gateway.programs``), and tells them from users' tokens.
 
-A program proves its identity with its own key (SMART Backend Services). Its tokens are random, and only this node
-knows them. After a restart, programs must request new ones.
+A service client authenticates with its own key (SMART Backend Services). Its tokens are random, and only this node
+knows them. After a restart, clients must request new ones.
 """
 
 import secrets
@@ -38,11 +38,11 @@ _JWT_BEARER = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 _ACTS = "cruds"
 _TOKEN_BYTES = 32
 _ISSUED = "caretrace_"
-"""The beginning of a program's token. It tells one that has expired from a provider's opaque token."""
+"""The prefix of a service client's token. It distinguishes an expired one from a provider's opaque token."""
 
 
 class TokenRequestError(Exception):
-    """A program gets no token; ``code`` is an error code of OAuth (RFC 6749, 5.2)."""
+    """A token request is refused; ``code`` is an error code of OAuth (RFC 6749, 5.2)."""
 
     def __init__(self, code: str, detail: str) -> None:
         """Say why."""
@@ -52,7 +52,7 @@ class TokenRequestError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """A program in the settings: its public keys, and the scopes that its tokens may have."""
+    """A service client in the settings: its public keys, and the scopes that its tokens may have."""
 
     keys: KeySet
     scopes: tuple[str, ...]
@@ -60,7 +60,7 @@ class Program:
 
 @dataclass(frozen=True, slots=True)
 class ProgramLogin:
-    """A program with a valid token."""
+    """A service client with a valid token."""
 
     client: str
     token_id: str
@@ -69,7 +69,7 @@ class ProgramLogin:
 
 
 class Programs:
-    """Issues tokens to programs, and finds the program for a token."""
+    """Issues tokens to service clients, and finds the client for a token."""
 
     def __init__(self, programs: Mapping[str, Program], token_url: str, wall_s: Callable[[], float]) -> None:
         """Accept assertions with the audience ``token_url``; ``wall_s`` is this machine's clock."""
@@ -81,7 +81,7 @@ class Programs:
         self._issued: dict[str, ProgramLogin] = {}
 
     def find(self, token: str) -> ProgramLogin | None:
-        """Return the program that a token belongs to; None if it is no program's token.
+        """Return the service client that a token belongs to; None for any other kind of token.
 
         Raises:
             TokenError: it has expired, or this node has not issued it.
@@ -90,15 +90,15 @@ class Programs:
         if found and self._wall_s() < found.expires_s:
             return found
         if token.startswith(_ISSUED):
-            detail = f"the program's token has expired, or is not of this node; get a new one at {self._token_url}"
+            detail = f"the client's token has expired, or is from another node; get a new one at {self._token_url}"
             raise TokenError("token.expired", detail)
         return None
 
     def issue(self, body: bytes) -> IssuedToken:
-        """Issue a token for a program's request, which is a form.
+        """Issue a token for a service client's request, which is a form.
 
         Raises:
-            TokenRequestError: the program does not prove its identity, or may not have these scopes.
+            TokenRequestError: the client does not prove its identity, or may not have these scopes.
         """
         form = _read_form(body)
         if form.get("grant_type") != "client_credentials":
@@ -118,12 +118,12 @@ class Programs:
         return IssuedToken(access_token=token, token_type="bearer", expires_in=TOKEN_S, scope=" ".join(scopes))  # noqa: S106 - a type
 
     def _check(self, assertion: str) -> str:
-        """Return the program that has signed an assertion. Each assertion can be used once."""
+        """Return the client that has signed an assertion. Each assertion can be used once."""
         signed = read_signed(assertion)
         claims = decode_claims(signed.payload, RegisteredClaims)
         program = self._programs.get(claims.iss)
         if program is None or claims.sub != claims.iss:
-            raise _no_client("iss and sub must both be the name of a registered program")
+            raise _no_client("iss and sub must both be the name of a client in gateway.programs")
         verify_signature(signed, program.keys)
         if not is_audience((self._token_url,), claims.aud):
             raise _no_client(f"aud must be {self._token_url}")
@@ -172,10 +172,10 @@ def _read_form(body: bytes) -> dict[str, str]:
 
 
 def _granted(asked: str, registered: tuple[str, ...]) -> tuple[str, ...]:
-    """Return those requested scopes that the program may have."""
+    """Return those requested scopes that the client may have."""
     scopes = tuple(dict.fromkeys(each for each in asked.split() if _is_covered(each, registered)))
     if not scopes:
-        raise TokenRequestError("invalid_scope", f"this program may have {' '.join(registered)}")
+        raise TokenRequestError("invalid_scope", f"this service client may request only {' '.join(registered)}")
     return scopes
 
 
@@ -191,10 +191,10 @@ def _is_covered(scope: str, registered: tuple[str, ...]) -> bool:
 
 
 def load_programs(home: Home, settings: Mapping[str, ProgramSettings]) -> dict[str, Program]:
-    """Read the keys of the programs in the settings.
+    """Read the keys of the service clients in the settings.
 
     Raises:
-        ConfigError: a file cannot be read or is not a public key, or a scope is not valid for programs.
+        ConfigError: a file cannot be read or is not a public key, or a scope is not valid for service clients.
     """
     return {name: _load_program(home, name, each) for name, each in settings.items()}
 
@@ -203,7 +203,7 @@ def _load_program(home: Home, name: str, settings: ProgramSettings) -> Program:
     field = f"gateway.programs.{name}"
     for scope in settings.scopes:
         if scope not in NAMED_SCOPES and not (is_scope(scope) and scope.startswith("system/")):
-            detail = f"{field}.scopes: {scope!r} is not a SMART scope for programs, such as system/*.c"
+            detail = f"{field}.scopes: {scope!r} is not a SMART scope for service clients, such as system/*.c"
             raise ConfigError("config.invalid", detail, f"{field}.scopes")
     path = home.resolve(settings.keys)
     try:
@@ -216,7 +216,7 @@ def _load_program(home: Home, name: str, settings: ProgramSettings) -> Program:
 
 def _read_public(data: bytes) -> KeySet:
     if b"PRIVATE KEY" in data or any(key.is_private for key in (read_keys(data) if data.lstrip()[:1] == b"{" else ())):
-        raise ValueError("this is a private key, which only the program may have; use its public key")
+        raise ValueError("this is a private key, which only the service client may have; use its public key")
     if data.lstrip()[:1] == b"{":
         return read_keys(data)
     try:
@@ -232,7 +232,7 @@ def _read_public(data: bytes) -> KeySet:
 
 @dataclass(frozen=True, slots=True)
 class Authentication:
-    """Checks tokens. Without a ``provider``, only programs can have one."""
+    """Checks tokens. Without a ``provider``, only service clients can have one."""
 
     provider: KnownProvider | None
     programs: Programs
@@ -240,10 +240,10 @@ class Authentication:
     async def find_login(
         self, header: str, *, is_id_token: bool = False, access_token: str = ""
     ) -> Login | ProgramLogin:
-        """Return the person or program whose token is in a request's ``Authorization`` header.
+        """Return the person or service client whose token is in a request's ``Authorization`` header.
 
         ``is_id_token``: the pages for staff say that they send the ID token of their client. The
-        ``access_token`` of the same login then opens the provider's userinfo.
+        ``access_token`` of the same login then is used for the provider's userinfo.
 
         Raises:
             TokenError: the token is missing or not valid.
@@ -262,7 +262,7 @@ class Authentication:
 
 
 def may(login: Login | ProgramLogin, resource_type: str, acts: str) -> bool:
-    """Tell whether somebody's scopes grant one of these acts on a FHIR resource type; without a type, on any."""
+    """Tell whether a login's scopes grant one of these interactions on a FHIR type; without a type, on any."""
     context = "user" if isinstance(login, Login) else "system"
     return any(
         grants(scope, context, resource_type or scope.partition("/")[2].partition(".")[0], act)

@@ -1,4 +1,4 @@
-"""The offices of staff who log in: the desk, and privacy officers. The member signs some calls for them."""
+"""Staff roles (``gateway.offices``): registration desk and privacy officer. The member signs for them."""
 
 import hmac
 import logging
@@ -43,7 +43,7 @@ from node.metrics import Metrics
 log = logging.getLogger("caretrace.logins")
 
 CLINICAL_ROLES = EMERGENCY_ROLES | {"dentist", "pharmacist", "psychologist"}
-"""People in these roles get the pages for clinicians even if they have an office."""
+"""People in these roles get the pages for clinicians even if they have a staff role."""
 SIGNED_FOR: Mapping[str, tuple[str, ...]] = {
     "desk": (
         "identity.register_patient",
@@ -73,7 +73,7 @@ class Offices:
         self._signing = trio.Lock()
 
     def of(self, login: Login) -> tuple[str, ...]:
-        """Return a person's offices.
+        """Return a person's staff roles.
 
         Attack: an app that a clerk has logged in to uses its token to register patients. Only the pages' tokens count.
         """
@@ -85,7 +85,7 @@ class Offices:
         """Return what the pages need to know about a person. Enrol those who will read records.
 
         Raises:
-            ScopeError: the token is not for the pages, or the person has neither a role nor an office.
+            ScopeError: the token is not for the pages, or the person has neither a ledger role nor a staff role.
             LoginError: they cannot be enrolled, or were revoked.
         """
         if not self.is_of_pages(login):
@@ -111,20 +111,20 @@ class Offices:
         )
 
     async def have_signed(self, login: Login, office: str, request: bytes, sign: Callable[[], Awaitable[bool]]) -> None:
-        """Let ``sign`` sign the call in a request to ``/v1/sponsor``. If it says that it has, store who asked for it.
+        """Authorise the transaction in a ``/v1/sponsor`` request, run ``sign``, and on success record who asked.
 
         The signature must not leave the node before this has returned.
 
         Raises:
-            ScopeError: the office may not have this call signed now.
-            LoginError: the request has no call, the office has reached its limit, or the journal cannot be written.
+            ScopeError: the staff role may not have this transaction signed now.
+            LoginError: the request is malformed, the role has reached its limit, or the journal cannot be written.
         """
         call = _call_in(request)
         if isinstance(call.arguments, ReviewCase):
             case = CASES.get(self._services.ledger.state, call.arguments.case)
             if case and (did := await self._people.find(login)) and did in (case.practitioner, case.second):
                 raise ScopeError(
-                    "review.own", "you have opened this emergency, or agreed to it: a colleague reviews it"
+                    "review.own", "you have opened this emergency, or agreed to it: a colleague must review it"
                 )
         async with self._signing:
             self._require_permitted(login, office, call)
@@ -139,16 +139,16 @@ class Offices:
         age_max_s = 60 * self._settings.desk_minutes if office == "desk" else FRESH_LOGIN_S
         require_fresh(login, self._now_s(), "a signature in the hospital's name", age_max_s)
         self._signed = [each for each in self._signed if each.time_s > self._now_s() - DAY_S]
-        # A call that is signed twice counts once.
+        # A transaction that is signed twice counts once.
         others = {each.transaction: each.sub for each in self._signed if each.office == office}
         others.pop(call.id.hex(), None)
         most, own = self._settings.signatures_per_day, list(others.values()).count(login.subject)
-        # Attack: somebody who controls the provider invents clerks. So the limit is for the whole office.
+        # Attack: somebody who controls the provider invents clerks. So the limit is for the whole staff role.
         if len(others) >= most:
-            code, detail = "office.limit_reached", f"the hospital has signed {most} calls for the {office}"
+            code, detail = "office.limit_reached", f"the hospital has signed {most} transactions for the {office}"
         # Attack: one clerk uses up the limit, and nobody can register patients for a day.
         elif own >= most - most // 4:
-            code, detail = "office.share_used", f"the hospital has signed {own} calls for you"
+            code, detail = "office.share_used", f"the hospital has signed {own} transactions for you"
         else:
             return
         self._metrics.office_signatures_refused.inc()
@@ -179,9 +179,11 @@ class Offices:
 
 
 def _call_in(request: bytes) -> Transaction:
-    """Read the call in the body of ``POST /v1/sponsor``, with an empty signature in the member's place."""
+    """Read the transaction in the body of ``POST /v1/sponsor``, with an empty signature in the member's place."""
     try:
         body, signatures = msgspec.msgpack.decode(request, type=tuple[bytes, list[bytes]])
         return decode_transaction(encode_envelope(body, (*signatures, bytes(_SIGNATURE_BYTES))))
     except (msgspec.DecodeError, DecodeError, RecursionError) as error:
-        raise LoginError(Failure.INVALID, "bytes.malformed", f"this is not a call to sign: {error}") from None
+        raise LoginError(
+            Failure.INVALID, "bytes.malformed", f"the request has no valid transaction to sign: {error}"
+        ) from None

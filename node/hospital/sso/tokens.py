@@ -188,7 +188,7 @@ def check_token(
 ) -> Login:
     """Return the login that an access token proves, or an ID token for the pages' client.
 
-    ``userinfo`` is the provider's answer about the same person. It then states their roles and name. ``secret`` is
+    ``userinfo`` is the provider's response about the same person. It then states their roles and name. ``secret`` is
     that of the pages' client, if the provider signs ID tokens with it.
 
     Raises:
@@ -329,7 +329,7 @@ class PersonToken:
     def practitioner(self) -> str:
         """Return the person's Practitioner; empty if the token needs none, and names nobody else."""
         stated = self.claims.fhir_user
-        # A program that has a token of its own from the provider has no scopes of a user.
+        # A service client that has a token of its own from the provider has no scopes of a user.
         is_optional = self._is_of_pages or (not self._rules.requires_practitioner and bool(self.scopes()))
         if not _PRACTITIONER.fullmatch(stated) and (stated or not is_optional):
             raise TokenError("token.not_practitioner", "the token does not name a Practitioner (fhirUser)")
@@ -363,7 +363,9 @@ def _userinfo_of(subject: str, userinfo: bytes) -> dict[str, Any]:
     try:
         fields = decode_claims(userinfo, dict[str, Any])
     except TokenError:
-        raise TokenError("token.malformed", "the provider's userinfo is not JSON; let it answer unsigned") from None
+        raise TokenError(
+            "token.malformed", "the provider's userinfo is not JSON; configure it to be unsigned"
+        ) from None
     if not subject or fields.get("sub") != subject:
         raise TokenError("token.subject", "the provider's userinfo is about another person than the ID token (sub)")
     return fields
