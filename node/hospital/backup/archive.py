@@ -1,4 +1,4 @@
-"""The secret part of a home as a sealed tar file. Unpacked, it is a home without ledger, store and ciphertext."""
+"""The secret part of a home as an encrypted tar file. Unpacked, it is a home without ledger, store and ciphertext."""
 
 import errno
 import re
@@ -28,7 +28,7 @@ OpenKeys = Callable[[Sequence[KeyFile]], Sequence[bytes]]
 """Returns the secret encryption keys in a node's key file, and retired ones."""
 
 
-# Anybody can seal something to a public key, so an archive may be hostile. Only files with these names are unpacked.
+# Anybody can encrypt to a public key, so an archive may be hostile. Only files with these names are unpacked.
 _CONFIG = "config.toml"
 _FILES = (_CONFIG, "genesis.json", "card.json", "network.invite", "network.recovery", "network.addresses")
 _DATABASES = ("book.db", "events.db")
@@ -36,7 +36,7 @@ _NAME = re.compile(
     r"\A(?:[a-z]+\.[a-z]+|(keys|datakeys|logins|own_log|staff|trade)/([A-Za-z0-9][A-Za-z0-9._-]{0,127}))\Z"
 )
 _PARTS = "parts/"
-"""Before the name of a file, for the list of its parts. Release 0.6.0 refuses it, and so cannot overlook the file."""
+"""Before the name of a file, for the list of its chunks. Release 0.6.0 refuses it, and so cannot overlook the file."""
 _LIST_BYTES_MAX = 8 << 20
 
 PathOf = Callable[[str], Path]
@@ -53,7 +53,8 @@ def write_archive(file: IO[bytes], home: Home, config: Config, shared: SharedFil
     trade = home.resolve(config.trade)
     databases = {f"keys/{path.name}": path for path in home.databases}
     databases |= {f"{TRADE}/{name}": trade / name for name in _DATABASES}
-    # The patients' file comes first, then the newest month. So no file names a seal that a later one lacks.
+    # The patients' database comes first, then the newest month. So no file refers to a checkpoint that a later one
+    # lacks.
     log = (path for path in sorted(home.own_log_folder.glob("*.db"), reverse=True) if OWN_LOG_FILE.match(path.name))
     databases |= {f"keys/{LOG_PREFIX}{path.name}": path for path in log}
     for folder in (home.path, trade, home.own_log_folder):
@@ -109,13 +110,13 @@ def unpack(
     missing: dict[str, str] | None = None,
     only: str = "",
 ) -> bytes:
-    """Unpack the sealed part of a set, and its shared files; returns the settings in it, which are not written.
+    """Unpack a set's encrypted archive and its shared files. Return its settings, which are not written.
 
-    With ``missing``, a lost or damaged part of a shared file is no error: it is added there, with the reason.
+    With ``missing``, a lost or damaged chunk of a shared file is no error: it is added there, with the reason.
     With ``only``, no other file than that one is written.
 
     Raises:
-        BackupError: it does not open, or contains something else than a home.
+        BackupError: it cannot be decrypted, or does not contain a home.
         ConfigError: its settings are invalid.
     """
     path = backups.sealed_file(name)
@@ -135,7 +136,7 @@ def unpack(
 def unpack_all(
     backups: Backups, name: str, identities: Sequence[x25519.Identity], place_of: PathsFor, missing: dict[str, str]
 ) -> bytes:
-    """Unpack a set like ``unpack``. Take each file that it lacks from an earlier set, and add it to ``missing``."""
+    """Like ``unpack_set``, but take each missing file from an earlier set, and report it in ``missing``."""
     settings = unpack(backups, name, identities, place_of, missing=missing)
     place = place_of(parse_config(settings, {}))
     for entry in filter(_is_known, backups.lacks(name)):
@@ -145,20 +146,20 @@ def unpack_all(
                 unpack(backups, earlier, identities, lambda _: place, missing=missing, only=entry)
             except BackupError:
                 place(entry).unlink(missing_ok=True)
-        source = f"this is the one of the backup {earlier}" if place(entry).exists() else "no earlier backup has it"
+        source = f"restored from the backup {earlier}" if place(entry).exists() else "no earlier backup has it"
         missing[name_in_home(entry)] = f"{why}; {source}"
     return settings
 
 
 def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes, dict[str, tuple[list[str], Path]]]:
-    """Write the files of an archive. Return its settings, and the parts and the place of each shared file."""
+    """Write the files of an archive. Return its settings, and the chunks and the path of each shared file."""
     shared = {}
     try:
         with tarfile.open(fileobj=file, mode="r|") as archive:
             first = archive.next()
             content = archive.extractfile(first) if first is not None and first.name == _CONFIG else None
             if content is None:
-                raise BackupError("backup.damaged", "it does not begin with a home's settings")
+                raise BackupError("backup.damaged", "the archive does not begin with config.toml")
             settings = content.read(CONFIG_BYTES_MAX + 1)
             place = place_of(parse_config(settings, {}))
             # An iterator would yield the first entry again.
@@ -166,7 +167,9 @@ def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes
                 name, parts = entry.name.removeprefix(_PARTS), []
                 source = archive.extractfile(entry) if entry.isreg() and _is_known(name) else None
                 if source is None:
-                    raise BackupError("backup.damaged", f"it contains {entry.name!r}, which does not belong in a home")
+                    raise BackupError(
+                        "backup.damaged", f"the archive has {entry.name!r}, which does not belong in a home"
+                    )
                 if month := MONTH_NAME.match(name.removeprefix("keys/")):
                     name, parts = f"keys/{month[1]}.db", [month[0]]
                 elif name != entry.name:
@@ -178,7 +181,7 @@ def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes
                 else:
                     extract(place(name), source)
     except tarfile.TarError as error:
-        raise BackupError("backup.damaged", f"it does not contain an archive: {error}") from None
+        raise BackupError("backup.damaged", f"the backup does not contain an archive: {error}") from None
     return settings, shared
 
 

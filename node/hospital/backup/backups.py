@@ -108,7 +108,7 @@ def create(
     """Create a set for the time ``now``, and remove sets that are older than ``oldest``.
 
     With ``makes_room``, the oldest sets are removed one by one while the disk is full, but never the newest.
-    With ``thins``, those that ``thinned_out`` names are removed too, and of large logs only the changes are copied.
+    With ``thins``, the ``sets_to_thin_out`` are removed too, and of large logs only the changes are copied.
 
     Raises:
         BackupError: the folder has backups of another home, or is in use; or a database of the home cannot be copied.
@@ -216,7 +216,7 @@ def _check_whose(backups: Backups, member: str, chain_id: bytes) -> None:
 def _seal_home(
     path: Path, recipients: Sequence[x25519.Recipient], write: Callable[[IO[bytes]], None]
 ) -> tuple[str, int]:
-    """Write the sealed part; returns its digest and its length."""
+    """Write the encrypted archive; returns its digest and its length."""
     try:
         with private_writer(path, replace=False) as file:
             seal(file, recipients, write)
@@ -332,7 +332,7 @@ def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] 
 
 
 # --- Verifying --------------------------------------------------------------------------------------------------------
-# Without the node's keys, every byte is verified. With them, every record is opened too.
+# Without the node's keys, every byte is verified. With them, every record is decrypted too.
 
 
 @dataclass(frozen=True, slots=True)
@@ -346,7 +346,7 @@ class Findings:
 
 @dataclass(frozen=True, slots=True)
 class OpenedRecords:
-    """How many records a set has, and which do not open, with the reason.
+    """How many records a set has, and which cannot be decrypted, with the reason.
 
     ``vault`` names the bucket with the large ciphertexts, which was not read; empty if the backup has it.
     """
@@ -371,7 +371,7 @@ def verify(backups: Backups, progress: Progress) -> Findings:
         sizes |= content.blobs
         rows = content.ciphertexts - len(content.blobs)
         if digest_of(backups.sealed_file(name)) != content.sealed_sha256:
-            bad[name] = "its sealed part is missing or damaged"
+            bad[name] = "its encrypted archive is missing or damaged"
     for entry, why in backups.lacks(names[-1]).items() if names else ():
         bad[name_in_home(entry)] = f"the newest backup lacks it, because {why}"
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
@@ -388,11 +388,11 @@ def verify(backups: Backups, progress: Progress) -> Findings:
 def open_records(
     backups: Backups, name: str, identities: Sequence[x25519.Identity], open_keys: OpenKeys, progress: Progress
 ) -> OpenedRecords:
-    """Open every record of a set like a reader, without a node. Its store is unpacked into a temporary folder.
+    """Decrypt every record of a set, without a node. Its store is unpacked into a temporary folder.
 
     Raises:
-        BackupError: the sealed part does not open, or contains something else.
-        KeyFileError: the node's keys in it do not open.
+        BackupError: the archive cannot be decrypted, or contains something else.
+        KeyFileError: the node's keys in it cannot be decrypted.
     """
     with TemporaryDirectory(prefix="caretrace-") as scratch:
         home = Home(Path(scratch))
@@ -454,7 +454,7 @@ def restore(
     """Restore a home from a set; after an interruption, the same command continues.
 
     Raises:
-        BackupError: the home is not empty, or the set does not open. A folder without settings is not a home yet.
+        BackupError: the home is not empty, or the set is unreadable. A folder without settings is not a home yet.
         VaultFullError, VaultUnreachableError: a disk is full or failed.
     """
     content = backups.load(name)
@@ -495,9 +495,9 @@ def restore(
 def restore_file(
     backups: Backups, newest: str, identities: Sequence[x25519.Identity], home: Home, config: Config, name: str
 ) -> tuple[str, Path | None, dict[str, str]]:
-    """Put one file back into the home of a stopped node, from the last set up to ``newest`` that has it.
+    """Restore one file into the home of a stopped node, from the last set up to ``newest`` that has it.
 
-    Return that set, where the file that was in its place is now, and the part from which on it lacks changes.
+    Return that set, the new path of the replaced file, and the first chunk that could not be applied.
 
     Raises:
         BackupError: no set has such a file, or the backups are of another member.
@@ -509,7 +509,9 @@ def restore_file(
     if kind_of_file(name) is None or ".." in name or chosen is None:
         raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
     if path == home.key_file and path.exists() and not Inventory(home, config).damaged([name]):
-        raise BackupError("backup.not_found", f"{name} is intact, and a backup may have older keys: it stays")
+        raise BackupError(
+            "backup.not_found", f"{name} is intact, and a backup may have older keys: it was not replaced"
+        )
     _check_mounted(home, config)
     make_folder(path.parent)
     with TemporaryDirectory(prefix=SCRATCH, dir=path.parent) as scratch:
@@ -570,7 +572,7 @@ def _fill_vault(vault: Vault, source: Vault, content: BackupSet, progress: Progr
 
 # --- Adopting another member's backup ---------------------------------------------------------------------------------
 # The node takes it in once it has succeeded that member, and may keep running meanwhile. Files of ciphertext go into
-# the vault, where they open nothing yet. Everything else waits in ``adopted/MEMBER.SET``.
+# the vault, where they are unreadable so far. Everything else waits in ``adopted/MEMBER.SET``.
 
 
 class AdoptedBackup(NamedTuple):
@@ -598,8 +600,8 @@ def adopt(
     """Adopt a set. After an interruption, or with a newer set, only the missing ciphertext is copied.
 
     Raises:
-        BackupError: the set does not open, or is of this member or of another network.
-        KeyFileError: the old node's keys do not open.
+        BackupError: the set cannot be decrypted, or is of this member or of another network.
+        KeyFileError: the old node's keys cannot be decrypted.
         VaultFullError, VaultUnreachableError: a disk is full or failed.
     """
     content = backups.load(name)
@@ -613,7 +615,7 @@ def adopt(
 
     def place_of(config: Config) -> PathOf:
         if config.name != content.member:
-            raise BackupError("backup.damaged", f"it is said to be of {content.member}, but is of {config.name}")
+            raise BackupError("backup.damaged", f"the set is labelled {content.member}, but is {config.name}'s")
         return unpacked.path.joinpath
 
     home.adopted_folder.mkdir(mode=0o700, exist_ok=True)

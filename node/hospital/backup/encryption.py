@@ -1,6 +1,6 @@
-"""Seals the secrets of a backup to public keys, in the format that the program ``age`` opens.
+"""Encrypts the secrets of a backup to public keys, in the ``age`` format.
 
-The machine that makes backups cannot open them. The key that can is an ``age`` file too, sealed with a passphrase.
+The machine that creates backups cannot decrypt them. The private key is an ``age`` file too, under a passphrase.
 """
 
 import os
@@ -23,7 +23,7 @@ _ESTIMATES_MAX = 50
 
 
 def create_key(path: Path, passphrase: bytes | None) -> str:
-    """Write a new key that opens backups, mode 0600; returns its public half, to which backups are sealed.
+    """Write a new private backup key, mode 0600. Return its public key, to which backups are encrypted.
 
     Raises:
         BackupError: the name is taken.
@@ -39,7 +39,7 @@ def create_key(path: Path, passphrase: bytes | None) -> str:
 
 
 def load_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identity]:
-    """Read a key that opens backups; ``ask`` gives the passphrase, if the file is sealed with one.
+    """Read a private backup key; ``ask`` gives the passphrase, if the file is encrypted with one.
 
     Raises:
         BackupError: it is not such a file, others can read it, the passphrase is wrong, or this machine is too slow.
@@ -53,16 +53,16 @@ def load_key(path: Path, ask: Callable[[], bytes]) -> list[x25519.Identity]:
     except PrivateFileError as error:
         raise BackupError("keyfile.not_private", str(error)) from None
     except pyrage.DecryptError:
-        raise BackupError("passphrase.wrong", f"the passphrase does not open {path}") from None
+        raise BackupError("passphrase.wrong", f"wrong passphrase for {path}") from None
     except (pyrage.IdentityError, UnicodeDecodeError):
         identities = []
     if not identities:
-        raise BackupError("backup.no_key", f"{path} is not a key that opens backups")
+        raise BackupError("backup.no_key", f"{path} is not a private backup key (an age identity)")
     return identities
 
 
 def _unseal(path: Path, data: bytes, passphrase: str) -> bytes:
-    """Open a key file with its passphrase.
+    """Decrypt a key file with its passphrase.
 
     The library first times a few milliseconds of work, and refuses a file that would then take over 16 seconds. On a
     busy machine that estimate can be 30 times too high, so one refusal means nothing.
@@ -75,12 +75,12 @@ def _unseal(path: Path, data: bytes, passphrase: str) -> bytes:
                 raise
         else:
             return opened
-    detail = f"this machine is too slow or too busy to open {path}; try again, or use a faster one"
+    detail = f"this machine is too slow or too busy to decrypt {path}; try again, or use a faster one"
     raise BackupError("backup.key_too_hard", detail)
 
 
 def parse_recipient(text: str) -> x25519.Recipient:
-    """Read a public key to which backups are sealed.
+    """Read a public key to which backups are encrypted.
 
     Raises:
         BackupError: it is not one.
@@ -92,7 +92,7 @@ def parse_recipient(text: str) -> x25519.Recipient:
 
 
 def seal(file: IO[bytes], recipients: Sequence[x25519.Recipient], write: Callable[[IO[bytes]], None]) -> None:
-    """Seal into ``file`` what ``write`` writes; no unencrypted copy touches a disk."""
+    """Encrypt into ``file`` what ``write`` writes; no unencrypted copy touches a disk."""
     reading, writing = os.pipe()
 
     def written() -> None:
@@ -108,10 +108,10 @@ def seal(file: IO[bytes], recipients: Sequence[x25519.Recipient], write: Callabl
 
 @contextmanager
 def opened(file: IO[bytes], identities: Sequence[x25519.Identity]) -> Iterator[IO[bytes]]:
-    """Open what was sealed, to be read to its end: only a normal return proves that all of it is authentic.
+    """Yield a stream of the plaintext. Only a normal exit from the context proves that all of it is authentic.
 
     Raises:
-        BackupError: these keys do not open it, or it was changed.
+        BackupError: these keys cannot decrypt it, or it was changed.
     """
     reading, writing = os.pipe()
 
@@ -129,7 +129,7 @@ def opened(file: IO[bytes], identities: Sequence[x25519.Identity]) -> Iterator[I
                     pass
         finally:
             if (error := done.exception()) is not None:
-                raise BackupError("backup.cannot_open", f"the sealed part does not open: {error}") from None
+                raise BackupError("backup.cannot_open", f"cannot decrypt the backup: {error}") from None
 
 
 def _passphrase_text(passphrase: bytes) -> str:

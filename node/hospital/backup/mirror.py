@@ -1,7 +1,7 @@
 """Keeps a copy of a folder of backups in a bucket, and fetches that copy again.
 
 Each file is one object with the file's path as its name. A set's description is sent last and removed first, so every
-set in the bucket is complete. The folder has a note with the state of each file when it was sent or fetched.
+set in the bucket is complete. A journal in the folder has the state of each file when it was sent or fetched.
 """
 
 import os
@@ -49,7 +49,7 @@ def upload(backups: Backups, bucket: "Bucket", progress: Progress) -> int:
             raise BackupError("backup.other_folder", f"{detail}; {advice}")
         new = _in_order(name for name, state in here.items() if (there.get(name), note.get(name)) != (state[0], state))
         for count, name in enumerate(new, 1):
-            # Noted first: the object may exist although the request fails.
+            # Recorded first: the object may exist although the request fails.
             note[name] = (0, 0)
             bucket.upload(name, backups.folder / name)
             note[name] = here[name]
@@ -111,7 +111,7 @@ def _state(found: os.stat_result) -> _State:
 
 @contextmanager
 def _note_of(backups: Backups) -> Iterator[dict[str, _State]]:
-    """Read the note, and write it again, also after an error. Without a note, all files are sent again."""
+    """Yield the transfer journal, and save it even after an error. Without it, all files are sent again."""
     path, note = backups.folder / _NOTE, dict[str, _State]()
     with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
         note = msgspec.json.decode(path.read_bytes(), type=dict[str, _State])

@@ -69,7 +69,7 @@ def apply_changes(changes: IO[bytes], file: IO[bytes]) -> None:
 
     def within(number: bytes) -> int:
         if len(number) != _NUMBER_BYTES or int.from_bytes(number) > length_of(file):
-            raise BackupError("backup.damaged", "the changes do not fit the earlier copy")
+            raise BackupError("backup.damaged", "the incremental changes do not fit the earlier copy")
         return int.from_bytes(number)
 
     size = changes.read(_NUMBER_BYTES)

@@ -1,15 +1,15 @@
-"""The files that record backups: the sets in a folder of backups, and the notes about them in a home.
+"""The files that record backups: the sets in a folder of backups, and their status files in a home.
 
 | name | content |
 |---|---|
 | ``vault/`` | the ciphertext of large records; each blob once, however many sets need it |
 | ``vault/rows/`` | the encrypted rows of the store, in segments; each row once |
-| ``datakeys/`` | the keys of these rows, in sealed pieces; sets share them |
-| ``sets/<time>.age`` | the secrets at that time, sealed: the node's keys, trade, settings |
+| ``datakeys/`` | the keys of these rows, in encrypted chunks; sets share them |
+| ``sets/<time>.age`` | the secrets at that time, encrypted: the node's keys, trade, settings |
 | ``sets/<time>.json`` | marks this set as complete, and lists its blobs, segments and pieces |
 | ``sets/<time>.months`` | lists the files of ``log/`` that this set needs, if there are any |
 | ``sets/<time>.lacks`` | lists the files of the home that were damaged or missing at that time, if there are any |
-| ``log/`` | the parts of the access log and of other growing files, sealed, each with its checksum; sets share them |
+| ``log/`` | encrypted chunks of the access log and other growing files, with checksums; sets share them |
 """
 
 import fcntl
@@ -35,7 +35,7 @@ from storage.files import make_folder
 T = TypeVar("T")
 
 DATA_KEYS, TRADE, OWN_LOG = "datakeys", "trade", "own_log"
-"""Folders in the sealed part of a set."""
+"""Folders in the encrypted archive of a set."""
 LOG_PREFIX = "own_log."
 """A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
 OLD_KEY_FILE = "encryption.pub"
@@ -72,7 +72,7 @@ class Segment(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class KeyPiece(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A sealed piece of the key file. ``content`` is a digest of its keys and recipients."""
+    """An encrypted chunk of the key file. ``content`` is a digest of its keys and recipients."""
 
     sha256: _Digest
     size_bytes: _Size
@@ -90,7 +90,7 @@ class StoreCopy(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class BackupSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One set: its member, the checksum of its sealed file, and the length of each ciphertext that belongs to it.
+    """One set: its member, the checksum of its encrypted (``sealed``) archive, and the length of each ciphertext.
 
     ``vault`` is empty, or names the bucket that has the large ciphertexts. Then this folder has none of them. A set
     with a ``store`` has the second schema, which releases up to 0.5.0 refuse.
@@ -153,12 +153,12 @@ class Backups:
 
     @property
     def keys_folder(self) -> Path:
-        """Where the sealed keys of these rows are."""
+        """Where the encrypted keys of these rows are."""
         return self.folder / DATA_KEYS
 
     @property
     def months_folder(self) -> Path:
-        """Where the parts of shared files are, such as the months of the access log."""
+        """Where the chunks of shared files are, such as the months of the access log."""
         return self.folder / "log"
 
     def months_file(self, name: str) -> Path:
@@ -179,7 +179,7 @@ class Backups:
             raise BackupError("backup.damaged", f"{self._lacks_file(name)} is damaged: {error}") from None
 
     def save_lacks(self, name: str, lacks: Mapping[str, str]) -> None:
-        """Note these files. Earlier releases would refuse them in the set's description."""
+        """Store the list of missing files. Earlier releases would refuse them in the set's description."""
         if lacks:
             write_private(self._lacks_file(name), msgspec.json.encode(lacks), replace=True)
 
@@ -211,7 +211,7 @@ class Backups:
         return names[-1]
 
     def sealed_file(self, name: str) -> Path:
-        """Return where the sealed part of a set is."""
+        """Return the path of a set's encrypted archive."""
         return self.folder / "sets" / f"{name}.age"
 
     def load(self, name: str) -> BackupSet:
@@ -308,8 +308,8 @@ def move_restored_log(keys: Path, folder: Path) -> None:
             shutil.move(path, folder / name)
 
 
-# --- Notes in the home ------------------------------------------------------------------------------------------------
-# ``backup create`` and ``restore`` leave these notes, so that the node can name what is due.
+# --- Status files in the home -----------------------------------------------------------------------------------------
+# ``backup create`` and ``restore`` write these files, so that the node can alert its operator.
 
 
 class BackupNote(msgspec.Struct, frozen=True):
@@ -324,7 +324,7 @@ class BackupNote(msgspec.Struct, frozen=True):
 
 
 def read_note(home: Home) -> BackupNote:
-    """Return the note about backups. A missing or damaged note says that no backup is known."""
+    """Return the status of the last backup. A missing or damaged file means that no backup is known."""
     try:
         return msgspec.json.decode(_note_file(home).read_bytes(), type=BackupNote)
     except (OSError, ValueError, msgspec.DecodeError):
@@ -332,10 +332,10 @@ def read_note(home: Home) -> BackupNote:
 
 
 def write_note(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> None:
-    """Note an attempt. ``made_ms`` is None if it made no backup.
+    """Record a backup attempt. ``made_ms`` is None if it made no backup.
 
     Raises:
-        OSError: the home takes no writes.
+        OSError: the home is not writable.
     """
     note = BackupNote(made_ms, failure, slot) if made_ms else msgspec.structs.replace(read_note(home), failure=failure)
     write_private(_note_file(home), msgspec.json.encode(note), replace=True)

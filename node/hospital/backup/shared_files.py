@@ -1,8 +1,8 @@
-"""Keeps the files that grow, such as the access log, in sealed parts that the sets of a folder share.
+"""Backs up growing files, such as the access log, as encrypted chunks that backup sets share.
 
-A file's first part is a checked copy of all of it. An unchanged month needs only that. Frequent backups add parts with
-the changed pages of a large file, and begin again each day: so the sets that outlive thinning need no changes.
-SQLite can only check a whole file, so only the first backup of each hour checks the changes.
+A file's first chunk is a checked full copy. An unchanged month needs only that. Frequent backups add incremental chunks
+with the changed pages of a large file, and start with a full copy each day: so the sets that survive thinning need no
+increments. SQLite can only check a whole file, so only the first backup of each hour checks the changes.
 """
 
 import errno
@@ -36,9 +36,9 @@ from node.hospital.backup.snapshots import UNREADABLE, DamagedFileError, checked
 from storage.sqlite import damage_of
 
 PART_NAME = re.compile(r"\A([a-z][a-z0-9_.-]{0,127})\.[0-9a-f]{32}\.age\Z")
-"""Matches the name of a part: the stem of its file, and digits. Those of a file at rest stand for its state."""
+"""Matches the name of a chunk: the stem of its file, and digits. Those of a file at rest stand for its state."""
 MONTH_NAME = re.compile(rf"\A({re.escape(LOG_PREFIX)}[0-9]{{4}}-[0-9]{{2}})\.[0-9a-f]{{32}}\.age\Z")
-"""Matches the name of a part of a month of the access log."""
+"""Matches the name of a chunk of a month of the access log."""
 AT_REST_S = 600
 """How long a file must be unchanged. The time of a newer change does not prove that the change is complete."""
 LARGE_BYTES = 4 << 20
@@ -53,12 +53,12 @@ class _Checksum(msgspec.Struct, frozen=True):
 
 
 class SharedFiles:
-    """Adds the parts of one new set to ``log/``."""
+    """Adds the chunks of one new set to ``log/``."""
 
     def __init__(
         self, backups: Backups, name: str, recipients: Sequence[x25519.Recipient], now_s: float, secret: bytes | None
     ) -> None:
-        """Seal new parts to ``recipients``. With a ``secret`` of the home, copy only the changes of large files."""
+        """Encrypt chunks to ``recipients``. With a ``secret`` of the home, copy only the changes of large files."""
         self._backups = backups
         self._name = name
         self._recipients = recipients
@@ -73,7 +73,7 @@ class SharedFiles:
             self._earlier = _parts_of(backups, today[-1:])
 
     def keep(self, source: Path, entry: str) -> list[str]:
-        """Return the parts of a file, whose name in an archive is ``entry``; none if it belongs into the set itself.
+        """Return the chunks of the file with the archive name ``entry``; none if it belongs in the archive itself.
 
         A file at rest whose copy exists is not even opened.
         """
@@ -92,7 +92,7 @@ class SharedFiles:
         return chain
 
     def save(self) -> None:
-        """Note which parts the set needs, for the commands that cannot open it."""
+        """Record which chunks the set needs, for the commands that cannot decrypt it."""
         if names := [name for chain in self._chains for name in chain]:
             write_private(self._backups.months_file(self._name), msgspec.json.encode(names), replace=True)
         newest = {self._digests_file(chain[-1]) for chain in self._chains}
@@ -112,7 +112,7 @@ class SharedFiles:
         return [name]
 
     def _continue(self, source: Path, entry: str) -> list[str]:
-        """Add the changes since the last set of today. Return no parts if that set has none to build on."""
+        """Add the changes since the last set of today. Return no chunks if that set has none to build on."""
         chain = [name for name in self._earlier if PART_NAME.sub(r"\1", name) == Path(entry).stem]
         before = self._find_digests(chain[-1]) if chain else b""
         if not before or not all(_find_checksum(self._path(name)) for name in chain):
@@ -152,7 +152,7 @@ class SharedFiles:
             raise DamagedFileError(UNREADABLE) from None
 
     def _find_digests(self, name: str) -> bytes:
-        """Return the digests of a file's pages after a part; empty if they are lost, or were made with other keys."""
+        """Return a file's page digests after a chunk; empty if they are lost, or were made with other keys."""
         try:
             noted = self._digests_file(name).read_bytes()
         except FileNotFoundError:
@@ -175,7 +175,7 @@ def _part_name(entry: str, mark: str | None = None) -> str:
 
 
 def parse_parts(listed: bytes, origin: object) -> list[str]:
-    """Read a list of parts.
+    """Read a list of chunks.
 
     Raises:
         BackupError: it is something else.
@@ -190,13 +190,13 @@ def parse_parts(listed: bytes, origin: object) -> list[str]:
 
 
 def _parts_of(backups: Backups, names: Collection[str]) -> list[str]:
-    """Return the parts that some sets need, in their order."""
+    """Return the chunks that some sets need, in their order."""
     lists = (path for path in map(backups.months_file, names) if path.exists())
     return [*dict.fromkeys(part for path in lists for part in parse_parts(path.read_bytes(), path))]
 
 
 def damaged_parts(backups: Backups) -> dict[str, str]:
-    """Read all parts that a set needs. Return those that are missing or damaged, with advice."""
+    """Read all chunks that a set needs. Return those that are missing or damaged, with advice."""
     paths = [backups.months_folder / name for name in sorted(_parts_of(backups, backups.names()))]
     return {
         f"{path.parent.name}/{path.name}": "it is missing or damaged; remove it, and the next backup copies its file"
@@ -206,7 +206,7 @@ def damaged_parts(backups: Backups) -> dict[str, str]:
 
 
 def remove_unneeded_parts(backups: Backups) -> None:
-    """Remove the parts that no set needs, and the remains of interrupted copies."""
+    """Remove the chunks that no set needs, and the remains of interrupted copies."""
     needed = {Path(name).stem for name in _parts_of(backups, backups.names())}
     for path in backups.months_folder.glob("*"):
         if _FILE_OF_PART.search(path.name) and path.stem not in needed:
@@ -216,7 +216,7 @@ def remove_unneeded_parts(backups: Backups) -> None:
 def assemble(
     backups: Backups, entry: str, chain: Sequence[str], identities: Sequence[x25519.Identity], target: Path
 ) -> dict[str, str]:
-    """Write a file from as many of its parts as give a sound one. Return the first part left out, with the reason."""
+    """Rebuild a file from as many chunks as give an intact result. Return the first unused chunk, and why."""
     paths = [backups.months_folder / name for name in chain]
 
     def fault_of(count: int) -> str:
@@ -234,7 +234,7 @@ def assemble(
         return {}
     sound = bisect_left(range(1, len(chain)), True, key=lambda count: bool(fault_of(count)))
     if sound and not fault_of(sound):
-        why += f"; {name_in_home(entry)} lacks the changes of the last {len(chain) - sound} of {len(chain)} parts"
+        why += f"; {name_in_home(entry)} lacks the changes of the last {len(chain) - sound} of {len(chain)} chunks"
     else:
         target.unlink(missing_ok=True)
     return {f"{backups.months_folder.name}/{chain[sound]}": why}
@@ -263,14 +263,14 @@ def _unpack_whole(path: Path, name: str, identities: Sequence[x25519.Identity], 
 def _unpack_changes(path: Path, identities: Sequence[x25519.Identity], target: Path) -> None:
     with _opened_part(path, identities) as changes, target.open("r+b") as file:
         if changes.read(len(path.name)) != path.name.encode():
-            raise BackupError("backup.damaged", f"{path} contains another part")
+            raise BackupError("backup.damaged", f"{path} contains the wrong chunk")
         apply_changes(changes, file)
 
 
 def _state_of(source: Path) -> list[tuple[int, int]]:
-    """Return length and time of change of an SQLite file and its log of writes. Reading creates an empty log."""
+    """Return size and mtime of an SQLite file and its WAL. An empty WAL is ignored: reading creates one."""
     state = []
-    # The log of writes first: SQLite moves its content to the main file, and then removes it.
+    # The WAL first: SQLite moves its content to the main file, and then removes it.
     for path in (source.with_name(f"{source.name}-wal"), source):
         with suppress(FileNotFoundError):
             if (found := path.stat()).st_size:
@@ -279,7 +279,7 @@ def _state_of(source: Path) -> list[tuple[int, int]]:
 
 
 def _find_checksum(path: Path) -> _Checksum | None:
-    """Return the checksum of a sealed month; None unless the month is there with its full length."""
+    """Return the checksum of an encrypted chunk; None unless the chunk exists with its full length."""
     try:
         checksum = msgspec.json.decode(_checksum_file(path).read_bytes(), type=_Checksum)
         return checksum if checksum.sealed_bytes == path.stat().st_size else None

@@ -35,7 +35,7 @@ def checked_copy(path: Path) -> Iterator[IO[bytes]]:
         copy = path
         if path.suffix == ".db":
             # The copy is made beside the original, where it is equally safe, or else in a private folder in TMPDIR.
-            # It must not lie among the backups, which hold nothing unsealed.
+            # It must not lie among the backups, which hold nothing unencrypted.
             beside = None if is_read_only(path.parent) else path.parent
             with _naming_errors(path):
                 copy = Path(stack.enter_context(TemporaryDirectory(prefix=SCRATCH, dir=beside)), path.name)
@@ -49,9 +49,9 @@ def checked_copy(path: Path) -> Iterator[IO[bytes]]:
 
 @contextmanager
 def frozen(path: Path) -> Iterator[IO[bytes]]:
-    """Open a database's own file, without a check. It has all commits so far, and new ones wait in its log of writes.
+    """Open a database's own file, without a check. It has all commits so far, and new ones wait in its WAL.
 
-    If that is not possible now, this is ``checked_copy``. It raises the same errors.
+    If that is not possible now, this is ``open_checked_copy``. It raises the same errors.
     """
     if path.suffix == ".db" and not is_read_only(path.parent):
         # The file is closed last, because that releases all locks that this process has on it.
@@ -92,13 +92,13 @@ def _naming_errors(database: Path) -> Iterator[None]:
 
 
 def is_read_only(folder: Path) -> bool:
-    """Tell whether a folder is on a disk that takes no writes."""
+    """Tell whether a folder is on a read-only file system."""
     error = write_error(folder)
     return error is not None and error.errno == errno.EROFS
 
 
 def _copy_files(database: Path, copy: Path) -> Path:
-    """Copy a database and its log of writes, because SQLite cannot always open them on a read-only disk."""
+    """Copy a database and its WAL, because SQLite cannot always open them on a read-only disk."""
     endings = [ending for ending in ("", "-wal", "-journal") if Path(f"{database}{ending}").exists()]
 
     def changed() -> list[int]:

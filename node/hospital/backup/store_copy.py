@@ -1,7 +1,7 @@
 """Copies the custody store into a folder of backups, and makes a store from such a copy.
 
 Rows never change, so each is copied once. The key file says which rows count, so no list of deletions is needed. Only
-the key file is secret. It is sealed in pieces, which sets share, and an erased key expires with its last set.
+the key file is secret. It is encrypted in chunks, which sets share, and an erased key expires with its last set.
 """
 
 import os
@@ -94,7 +94,7 @@ def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.
     copy = StoreCopy(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
     # A set that lacks a row is not continued, so that each backup names the row until it is mended or erased.
     if not rows.damaged:
-        # Without this note, as on a read-only disk, the next backup copies more.
+        # Without this entry, as on a read-only disk, the next backup copies more.
         with suppress(sqlite3.Error, OSError), SCHEMA.transaction(place.database) as database:
             _note_set(database, copy)
     return CopiedStore(copy, rows.blobs, rows.damaged)
@@ -167,7 +167,7 @@ class _Rows:
         return all(keys.key(slot) == NO_KEY for slot in {*new}.difference(listed, dead))
 
     def check_keys(self, pieces: Sequence[KeyPiece]) -> None:
-        """Open the rows of earlier sets whose piece of the key file has changed. The change may be damage."""
+        """Decrypt the rows of earlier sets whose chunk of the key file has changed. The change may be damage."""
         checked = {piece.content for piece in self._continued.keys} if self._continued else set()
         slots, query = PIECE_BYTES // KEY_BYTES, "SELECT slot, sealed FROM items WHERE slot BETWEEN ? AND ?"
         for number, piece in enumerate(pieces):
@@ -182,7 +182,7 @@ class _Rows:
         return bool(name)
 
     def _name_of(self, slot: int, sealed: bytes) -> str:
-        """Return the name of a row; empty if it does not open."""
+        """Return the name of a row; empty if it cannot be decrypted."""
         try:
             return open_row(self._files.keys.key(slot), sealed)[0]
         except RowDamagedError as error:
@@ -304,7 +304,7 @@ def restore_store(
                 try:
                     plain = pyrage.decrypt(read(backups.keys_folder / piece.sha256), list(identities))
                 except pyrage.DecryptError as error:
-                    bad.setdefault(f"{backups.keys_folder.name}/{piece.sha256}", f"it does not open: {error}")
+                    bad.setdefault(f"{backups.keys_folder.name}/{piece.sha256}", f"it cannot be decrypted: {error}")
                     plain = bytes(PIECE_BYTES)
                 file.seek(number * PIECE_BYTES)
                 file.write(plain)
@@ -339,7 +339,7 @@ def _drop_doubles(rows: sqlite3.Connection, keys: RowKeys, bad: dict[str, str]) 
             name, _ = open_row(keys.key(slot), sealed)
             keep_row(rows, slot, tag, name, sealed)
             if name == NAMES_KEY:
-                bad[name] = "the store had two; names, numbers and objections that came after the second one are lost"
+                bad[name] = "the store had two; names, MRNs and objections that came after the second one are lost"
 
 
 def _living(keys: RowKeys, segment: bytes, bad: dict[str, str]) -> Iterable[tuple[int, bytes, bytes]]:
