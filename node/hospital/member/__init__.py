@@ -1,13 +1,14 @@
-"""What every feature of a member's node uses.
+"""Infrastructure that every feature of a member's node uses.
 
-| file | job |
+| module | job |
 |---|---|
-| ``context`` | the parts of a node that its features share |
-| ``custodian`` | holds the member's keys, and signs its calls |
-| ``followers`` | runs the work that follows the ledger |
-| ``owed_calls`` | signs calls again until they are committed |
-| ``patient_follower`` | a follower that stores its patients, and reads missed blocks again |
+| ``context`` | the components that a node's features share |
+| ``custodian`` | holds the member's keys, and signs its transactions |
+| ``workers`` | runs the background jobs that new blocks cause |
+| ``patient_worker`` | a worker that persists its pending patients, and rereads missed blocks |
+| ``transaction_outbox`` | signs and submits transactions again until they are committed |
 | ``peer_service`` | declares a request between members |
-| ``threads`` | runs calls that block |
-| ``together`` | combines requests that arrive at the same time |
+| ``older_clients`` | counts the clients of older releases that still write |
+| ``threads`` | runs blocking functions |
+| ``batching`` | combines concurrent requests |
 """

@@ -16,7 +16,7 @@ Send = Callable[[Sequence[Name]], Awaitable[Mapping[Name, T]]]
 
 GATHER_S = 0.1
 GATHER_GROUPS_S = 0.3
-"""For a call with several records. It is usually a part of a page, which is of no use without the others."""
+"""The wait for a transaction with several records. These usually belong to a page that needs the others too."""
 
 
 async def all_at_once(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
@@ -40,13 +40,13 @@ async def all_at_once(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
 
 
 async def both(first: Callable[[], Awaitable[T]], second: Callable[[], Awaitable[U]]) -> tuple[T, U]:
-    """Like ``all_at_once``, for two calls whose results have different types."""
+    """Like ``run_concurrently``, for two calls whose results have different types."""
     results: list[Any] = await all_at_once([first, second])
     return results[0], results[1]
 
 
 class Gathering:
-    """Lets tasks submit their calls at the same moment. Otherwise the first one gets a block of its own."""
+    """Lets tasks submit their transactions together. Otherwise the first one gets a block of its own."""
 
     def __init__(self) -> None:
         """Begin without tasks."""
@@ -85,7 +85,7 @@ class Gathering:
 
 
 class _Group(Generic[Name, T]):
-    """The names in one request, and its answers; None if it was not sent."""
+    """The names in one request, and its results; None if it was not sent."""
 
     def __init__(self) -> None:
         self.names: dict[Name, None] = {}
@@ -103,9 +103,9 @@ class _Line(Generic[Name, T]):
 
 
 class Batcher(Generic[Name, T]):
-    """Requests answers for names in groups. Names that arrive while requests are running go into the next one together.
+    """Batches lookups by name. Names that arrive while requests are running are combined into the next request.
 
-    Each answer comes from a request that was sent after its caller had asked, so nobody gets an outdated answer.
+    Each result comes from a request that was sent after its caller had asked, so it is never stale.
     """
 
     def __init__(self, at_once: int = 1, names_max: int = READS_MAX, wait_s: float = math.inf) -> None:
@@ -116,11 +116,11 @@ class Batcher(Generic[Name, T]):
         self._lines: dict[Hashable, _Line[Name, T]] = {}
 
     async def ask(self, key: Hashable, name: Name, send: Send[Name, T]) -> T:
-        """Return the answer for a name. ``send`` requests several names that were asked for with the same ``key``.
+        """Return the result for a name. ``send`` requests several names that were asked for with the same ``key``.
 
         Raises:
             Exception: the error of ``send``, for all names in its request.
-            LookupError: its answers do not contain the name.
+            LookupError: its results do not contain the name.
         """
         line = self._lines.setdefault(key, _Line(self._at_once))
         line.users += 1
@@ -139,7 +139,7 @@ class Batcher(Generic[Name, T]):
         return answers[name]
 
     async def _join(self, line: _Line[Name, T], name: Name, send: Send[Name, T]) -> Mapping[Name, T] | Exception | None:
-        """Return the answers of the open group, or of a new one; None if the task that was to send it was cancelled."""
+        """Return the results of the open group, or of a new one; None if the task that was to send it was cancelled."""
         group = line.open
         if group is not None and (name in group.names or len(group.names) < self._names_max):
             group.names[name] = None

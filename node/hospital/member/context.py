@@ -16,7 +16,7 @@ LEDGER_LAG_S = 5.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberContext:
-    """The parts of a node that its features share.
+    """The components of a node that its features share.
 
     Attributes:
         wall_ms: returns this machine's time in milliseconds since 1970.
@@ -46,7 +46,7 @@ class MemberContext:
         return max(self.ledger.head.header.time_ms, self.wall_ms()) // 1000
 
     async def send(self, call: Value, not_after_s: int) -> bytes | Rejection:
-        """Sign a call with the member's service key, and submit it. Return its id, or why this node rejects it."""
+        """Sign a payload with the service key, and submit it. Return the transaction's id, or the rejection."""
         _, envelope = self.custodian.sign(not_after_s, DECLARED[type(call)].name, call)
         (answer,) = await self.submit((envelope,))
         return answer

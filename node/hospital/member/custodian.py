@@ -1,4 +1,4 @@
-"""Acts in the member's name: holds its keys, signs its calls, waits for their commit, and asks other members' nodes."""
+"""Acts for the member: holds its keys, signs its transactions, awaits their commit, and sends requests to peers."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -31,7 +31,7 @@ class Custodian:
     """A member's name, its network, and its service and encryption keys (32 bytes each).
 
     ``encryption_secrets`` has the secret of ``encryption_key`` first. The secrets of replaced keys follow, because data
-    that was sealed to them is not sealed again.
+    that was encrypted to them is not re-encrypted.
     """
 
     member: str
@@ -42,24 +42,24 @@ class Custodian:
     encryption_secrets: tuple[bytes, ...] = field(repr=False)
 
     def sign(self, not_after_s: int, method: str, arguments: Value) -> tuple[bytes, bytes]:
-        """Create a call that the service key signs and this member pays for. Return its body and its envelope."""
+        """Build a transaction that the service key signs and this member pays for. Return body and envelope."""
         nonce = random(NONCE_BYTES)
         body = encode_body(self.chain_id, nonce, not_after_s, self.member, (self.service_key,), method, arguments)
         return body, encode_envelope(body, (sign_body(body, self.service_seed),))
 
 
 def payer_for(custodian: Custodian, signers: Sequence[bytes], state: StateReader) -> str:
-    """Return the payer of a call that this node signs. After a merger, a person's calls name their old hospital."""
+    """Return the payer of a transaction that this node signs. After a merger, a person's is their old hospital."""
     speaker = None if custodian.service_key in signers else load_speaker(state, signers[0])
     return speaker[1].member if speaker and acts_for(custodian.member, speaker[1].member, state) else custodian.member
 
 
-# --- Waiting for a call -----------------------------------------------------------------------------------------------
+# --- Waiting for a transaction ----------------------------------------------------------------------------------------
 
 
 COMMIT_TIMEOUT_S = 60.0
 SERVED_TIMEOUT_S = 20.0
-"""How long a member waits for the call that records a release, before it releases a key."""
+"""How long a member waits for the transaction that records a key release, before it releases the key."""
 
 
 class CommitFeed(Protocol):
@@ -91,7 +91,7 @@ async def outcome_of(ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_
 async def why_refused(
     ledger: Ledger, commits: CommitFeed, tx_id: bytes, timeout_s: float = COMMIT_TIMEOUT_S
 ) -> tuple[str, str] | None:
-    """Wait for a call. If the ledger has not accepted it, return the reason as a code and in words; else None."""
+    """Wait for a transaction. Return None if the ledger has accepted it, and else an error code and a message."""
     outcome = await outcome_of(ledger, commits, tx_id, timeout_s)
     if outcome is None:
         code = commits.why_dropped(tx_id) or "tx.not_committed"
@@ -100,7 +100,7 @@ async def why_refused(
 
 
 # --- Requests to other members ----------------------------------------------------------------------------------------
-# Each service has its messages in the file of its subject. These parts are common to several services.
+# Each service declares its messages in its own module. These types are common to several services.
 
 
 CHUNK_BYTES_MAX = 1 << 20
@@ -120,7 +120,7 @@ class Chunk(Value, frozen=True, tag="chunk"):
 
 
 class PeerRefusal(Value, frozen=True, tag="withheld"):
-    """The request is refused, with the reason as a code and in words."""
+    """The request is refused, with an error code and a message."""
 
     code: ErrorCode
     detail: Detail
@@ -136,7 +136,7 @@ class WithheldError(Exception):
 
 
 def withheld_for(error: WithheldError | DecodeError) -> PeerRefusal:
-    """Return the answer that tells a peer why its request is refused."""
+    """Return the response that tells a peer why its request is refused."""
     return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
 
@@ -150,7 +150,7 @@ class Peers(Protocol):
     """Requests to other members' nodes, over authenticated connections."""
 
     async def request(self, member: str, service: str, payload: bytes, timeout_s: float) -> bytes:
-        """Send a request to a member's node, and return the answer.
+        """Send a request to a member's node, and return the response.
 
         Raises:
             PeerUnreachableError: the node did not answer.
@@ -158,5 +158,5 @@ class Peers(Protocol):
         ...
 
     def is_answering(self, member: str) -> bool:
-        """Tell whether an answer of a member's node has arrived in part, and the line is carrying the rest."""
+        """Tell whether a response from a member's node has partly arrived, and the rest is in transit."""
         ...

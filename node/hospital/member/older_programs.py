@@ -28,9 +28,9 @@ class _Writer(msgspec.Struct, frozen=True):
 
 
 class OlderPrograms:
-    """The callers that have lately written with a program that does not name the newest protocol version.
+    """Counts the callers that have recently written with a client that does not state the newest protocol version.
 
-    A person counts once, until they write with a current program. Callers on the node's own socket cannot be told
+    A person counts once, until they write with a current client. Callers on the node's own socket cannot be told
     apart, so they count once for each version.
     """
 
@@ -42,7 +42,7 @@ class OlderPrograms:
             if file is not None and file.exists():
                 self._writers = msgspec.json.decode(file.read_bytes(), type=dict[str, _Writer])
         except (OSError, ValueError, msgspec.DecodeError) as error:
-            log.warning("the count of older programs begins again: %s: %s", file, error)
+            log.warning("the count of older clients was reset: %s: %s", file, error)
         self._saved = dict(self._writers)
 
     def record_write(self, caller: str, version: int, now_ms: int) -> None:

@@ -1,4 +1,4 @@
-"""Follows work about patients that only blocks reveal, because the state has no list of it."""
+"""A worker for per-patient jobs that only blocks reveal, because the state has no list of them."""
 
 import logging
 from abc import abstractmethod
@@ -40,7 +40,7 @@ class PatientFollower(Follower[bytes]):
     """Stores its unfinished patients and its position in the chain beside the data keys, so backups have both.
 
     A start reads the blocks after that position again, and blocks that a snapshot has skipped when they arrive. It
-    calls ``keys_in`` for them in a thread.
+    calls ``jobs_in_block`` for them in a thread.
     """
 
     stored_as: ClassVar[bytes]

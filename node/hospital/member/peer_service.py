@@ -1,4 +1,4 @@
-"""Declares a request between members' nodes: its name, its two messages, and its answer to a malformed request.
+"""Declares a request between members' nodes: its name, its two messages, and its response to a malformed request.
 
 Each service is declared in the file of its subject. Its name and bytes never change, because older releases use them.
 """
@@ -18,7 +18,7 @@ Answer = TypeVar("Answer")
 Part = TypeVar("Part")
 
 Handler = Callable[[str, bytes], Awaitable[bytes]]
-"""Gets the name of a peer and its encoded request, and returns the encoded answer."""
+"""Gets the name of a peer and its encoded request, and returns the encoded response."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +42,10 @@ def or_empty(form: Form[T]) -> Codec[T | None]:
 
 @dataclass(frozen=True, slots=True)
 class PeerService(Generic[Request, Answer]):
-    """One kind of request.
+    """One type of request between members' nodes, with its codecs and timeout.
 
     Attributes:
-        if_malformed: returns the answer to a request that cannot be decoded. Without it, the answer has no bytes.
+        if_malformed: returns the response to a request that cannot be decoded. Without it, the response is empty.
     """
 
     name: str
@@ -56,23 +56,23 @@ class PeerService(Generic[Request, Answer]):
     logger: str = "caretrace.custody"
 
     async def request(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer:
-        """Return a member's answer.
+        """Return a member's response.
 
         Raises:
-            PeerUnreachableError, DecodeError: it did not answer, or its answer is malformed.
+            PeerUnreachableError, DecodeError: it did not respond, or its response is malformed.
         """
         payload = _encode(self.request_form, request)
         answer = await peers.request(member, self.name, payload, self.timeout_s if timeout_s is None else timeout_s)
         return self.answer_form.decode(answer)
 
     async def ask(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer | None:
-        """Return a member's answer. If there is none, or it is malformed, log the reason and return None."""
+        """Return a member's response. If there is none, or it is malformed, log the reason and return None."""
         try:
             return await self.request(peers, member, request, timeout_s)
         except (PeerUnreachableError, DecodeError) as error:
-            # Followers retry a member that is offline every few seconds, and the node's status shows it.
+            # Workers retry a member that is offline every few seconds, and the node's status shows it.
             level = logging.WARNING if isinstance(error, DecodeError) else logging.DEBUG
-            logging.getLogger(self.logger).log(level, "%s gave no answer to %s: %s", member, self.name, error)
+            logging.getLogger(self.logger).log(level, "%s sent no valid response to %s: %s", member, self.name, error)
             return None
 
     def handler(
@@ -94,7 +94,7 @@ class PeerService(Generic[Request, Answer]):
 
 
 def handlers_of(*parts: object) -> dict[str, Handler]:
-    """Return the decorated methods of a node's parts, by the name of their service."""
+    """Return the decorated methods of a node's components, by the name of their service."""
     return {
         method.service.name: getattr(part, name)
         for part in parts

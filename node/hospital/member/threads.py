@@ -16,7 +16,7 @@ _limiter: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("dis
 
 
 def limiter() -> trio.CapacityLimiter:
-    """Return what limits the threads of this run.
+    """Return the limiter of the disk threads for this trio run.
 
     A node restarts within its process. A thread that hangs beyond the end of a run never gives its place back.
     """

@@ -1,7 +1,7 @@
-"""Signs calls again until they are committed, also after a restart.
+"""Signs and submits transactions again until they are committed, even after a restart.
 
-Use this only for calls whose keys the node has, and that the ledger refuses the second time, such as a recall. Then a
-call counts once even if this node is behind, or lacks the block that has it.
+Use this only for payloads whose keys the node has, and that the ledger refuses the second time, such as a recall. Then
+a payload takes effect once, even if this node is behind or lacks the block that has it.
 """
 
 import logging
@@ -41,11 +41,11 @@ _PASSING = ("mempool.full", "disk.full", "disk.failed", "tx.replayed", "tx.expir
 
 
 class OwedCalls(Follower[Path]):
-    """Stores one envelope for each call until a block has it. A key is the file of a call."""
+    """Stores each pending transaction in a file until a block includes it. A job is the path of such a file."""
 
     name = "owed_calls"
     retry_s = 5.0
-    # A ledger that is behind may lack the block with the call.
+    # A ledger that is behind may lack the block with the transaction.
     needs_current_ledger = True
 
     def __init__(self, context: MemberContext, folder: Path, seed_for: Callable[[bytes], bytes | None]) -> None:
@@ -59,7 +59,7 @@ class OwedCalls(Follower[Path]):
         self._changing = trio.Lock()
 
     async def submit(self, call: Value, seed: bytes) -> Transaction | Rejection:
-        """Sign, store and submit a call. If the same call is still pending, submit that one again."""
+        """Sign, store and submit a payload. If the same payload is still pending, submit its transaction again."""
         path = self._path(call, public_key_of(seed))
         try:
             return await self._submit_first(path, call, seed)
@@ -67,7 +67,7 @@ class OwedCalls(Follower[Path]):
             self.want(path)
 
     async def store(self, calls: Sequence[tuple[Value, bytes]]) -> list[Transaction]:
-        """Sign and store new calls with their seeds. They are submitted in the next round, if no block has them then.
+        """Sign payloads with their seeds, and store them. The next round submits those that no block has by then.
 
         Nobody waits for them, so they are not synced.
         """
@@ -97,12 +97,12 @@ class OwedCalls(Follower[Path]):
 
     @override
     async def keys_due(self) -> list[Path]:
-        """Return the stored calls."""
+        """Return the files of the stored transactions."""
         return await in_thread(lambda: sorted(self._folder.glob("[0-9a-f]*")), reads_only=True)
 
     @override
     async def work(self, keys: Sequence[Path]) -> list[Path]:
-        """Remove the calls that are committed, and submit the others again."""
+        """Remove the transactions that are committed, and submit the others again."""
         unfinished = []
         async with self._changing:
             keys = await in_thread(lambda: [path for path in keys if not self._remove_committed(path)]) if keys else []
@@ -112,12 +112,12 @@ class OwedCalls(Follower[Path]):
                 if not await in_thread(path.exists, reads_only=True):
                     continue
             except OSError as error:
-                log.warning("cannot use the stored call %s: %s", path, error.strerror)
+                log.warning("cannot use the stored transaction %s: %s", path, error.strerror)
             unfinished.append(path)
         return unfinished
 
     def _remove_committed(self, path: Path) -> bool:
-        with suppress(OSError):  # ``_look_at`` meets the error again, and logs it.
+        with suppress(OSError):  # ``_resubmit`` meets the error again, and logs it.
             if (signed := self._read(path)) is None or self._context.ledger.contains(signed.id):
                 _remove(path)
                 return True
@@ -133,13 +133,13 @@ class OwedCalls(Follower[Path]):
             if self._has_expired(signed):
                 seed = await in_thread(self._seed_for, signed.body.signers[0])
                 if seed is None:
-                    log.error("%s %s has failed: its key is no longer here", signed.method.name, signed.id.hex())
+                    log.error("%s %s has failed: this node no longer has its key", signed.method.name, signed.id.hex())
                     await in_thread(_remove, path)
                     return
                 expired, signed = signed, await self._sign(path, signed.arguments, seed)
                 log.info("%s %s has expired; it is now %s", signed.method.name, expired.id.hex(), signed.id.hex())
         (answer,) = await self._context.submit([signed.envelope])
-        # A key that was replaced meanwhile is refused too. That call is signed with the new key when it expires.
+        # A key that was replaced meanwhile is refused too. On expiry, that transaction is signed with the new key.
         if seed is not None and not isinstance(answer, bytes) and answer.code not in _PASSING:
             log.error("%s %s has failed: %s", signed.method.name, signed.id.hex(), answer.detail)
             await self._forget(path, signed)
@@ -169,7 +169,7 @@ class OwedCalls(Follower[Path]):
                 write_private(path, signed.envelope, replace=True, is_durable=is_durable)
         except OSError as error:
             # A full disk must not prevent a recall.
-            log.warning("cannot store a call in %s, so it is not signed again: %s", self._folder, error.strerror)
+            log.warning("cannot store a transaction in %s, so it will not be retried: %s", self._folder, error.strerror)
 
     def _read(self, path: Path) -> Transaction | None:
         try:
@@ -177,7 +177,7 @@ class OwedCalls(Follower[Path]):
         except (FileNotFoundError, NotADirectoryError):
             return None
         except DecodeError as error:
-            log.error("the stored call %s is damaged, and is not submitted: %s", path, error)
+            log.error("the stored transaction %s is damaged, and is not submitted: %s", path, error)
             return None
 
     async def _forget(self, path: Path, signed: Transaction) -> None:
@@ -187,5 +187,5 @@ class OwedCalls(Follower[Path]):
 
 
 def _remove(path: Path) -> None:
-    # Not synced: a call that comes back after a crash is looked up again.
+    # Not synced: a transaction that comes back after a crash is looked up again.
     path.unlink(missing_ok=True)

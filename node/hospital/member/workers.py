@@ -1,7 +1,7 @@
-"""Runs the work that follows the ledger: wakes it, retries it, and finds what a node has missed.
+"""Runs the background workers that react to the ledger: wakes them, retries jobs, and finds missed ones.
 
-A node misses blocks' work when it is killed, starts from a snapshot, or adopts another member's data. It sees blocks
-twice when an older ledger is restored. So each follower says how it finds its open work, and can repeat any of it.
+A node misses blocks' jobs when it is killed, starts from a snapshot, or adopts another member's data. It sees blocks
+twice when an older ledger is restored. So each worker says how it finds its pending jobs, and each job is idempotent.
 """
 
 import logging
@@ -34,22 +34,22 @@ class CommittedBlock(NamedTuple):
     outcomes: Sequence[bytes]
 
     def events(self, method_prefix: str) -> Iterator[tuple[Transaction, Event]]:
-        """Yield the events of the calls whose method begins like this. Other outcomes are not decoded."""
+        """Yield the events of the transactions whose method has this prefix. Other outcomes are not decoded."""
         for transaction, outcome in zip(self.transactions, self.outcomes, strict=True):
             if transaction.method.name.startswith(method_prefix):
                 yield from ((transaction, event) for event in OUTCOME.decode(outcome).events)
 
 
 class Follower(ABC, Generic[Key]):
-    """One kind of background work. A key names one piece of it, such as a patient or a product.
+    """One kind of background work. A job is identified by a key, such as a patient or a product.
 
     Attributes:
         name: its label in the metrics.
-        retry_s: the pause before unfinished keys are tried again.
-        gather_s: the pause before each round, so that the keys of several blocks are done together.
-        rescan_s: how often ``keys_due`` is called. Set it if time alone makes work due.
+        retry_s: the pause before unfinished jobs are tried again.
+        gather_s: the pause before each round, so that the jobs of several blocks are done together.
+        rescan_s: how often ``pending_jobs`` is called. Set it if time alone makes work due.
         needs_current_ledger: nothing is done while this node is behind the other members.
-        ends_node: an internal error ends the node. Otherwise it is reported, and the follower starts again.
+        ends_node: an internal error ends the node. Otherwise it is reported, and the worker starts again.
     """
 
     name: ClassVar[str]
@@ -63,7 +63,7 @@ class Follower(ABC, Generic[Key]):
         """Do nothing before ``run``."""
         self._context = context
         self.pending: dict[Key, int] = {}
-        """The unfinished keys, oldest first, each with the time in milliseconds at which this run learned of it."""
+        """The unfinished jobs, oldest first, each with the time in milliseconds at which this run learned of it."""
         self._fresh: set[Key] = set()
         self._damaged: set[Key] = set()
         self._is_starting = False
@@ -72,22 +72,22 @@ class Follower(ABC, Generic[Key]):
         self._wake = trio.Event()
 
     def keys_in(self, block: CommittedBlock) -> Iterable[Key]:  # noqa: ARG002
-        """Return the work that a new block causes. Consensus waits for this: be quick, and raise no error."""
+        """Return the jobs that a new block causes. Consensus waits for this: be quick, and raise no error."""
         return ()
 
     @abstractmethod
     async def keys_due(self) -> Iterable[Key]:
-        """Return all work that may be open, from the state and the disk alone.
+        """Return all jobs that may be pending, from the state and the disk alone.
 
         The runner calls it at each start, which includes the start from a snapshot, and after an adoption.
         """
 
     @abstractmethod
     async def work(self, keys: Sequence[Key]) -> Iterable[Key]:
-        """Do the work of some keys, and return the unfinished ones. Doing it again must do no harm.
+        """Run some jobs, and return the unfinished ones. Each job must be idempotent.
 
         Raises:
-            VaultFullError, VaultUnreachableError: all these keys are tried again.
+            VaultFullError, VaultUnreachableError: all these jobs are tried again.
         """
 
     def on_block(self, block: CommittedBlock) -> None:
@@ -95,7 +95,7 @@ class Follower(ABC, Generic[Key]):
         self.want(*self.keys_in(block))
 
     def want(self, *keys: Key) -> None:
-        """Queue keys. A key that is being worked on now gets another turn."""
+        """Enqueue jobs. A job that is running now will run again."""
         if keys:
             now_ms = self._context.wall_ms()
             for key in keys:
@@ -104,21 +104,21 @@ class Follower(ABC, Generic[Key]):
             self._wake.set()
 
     def rescan(self) -> None:
-        """Have ``keys_due`` called again at once."""
+        """Have ``pending_jobs`` called again at once."""
         self._rescan_at = -math.inf
         self._wake.set()
 
     def pending_count(self) -> int:
-        """Count the unfinished keys. The first ``keys_due`` of a run counts as one, until it has answered."""
+        """Count the unfinished jobs. The first ``pending_jobs`` of a run counts as one, until it has returned."""
         return len(self.pending) + self._is_starting
 
     def delay_s(self) -> float:
-        """Return how long the oldest unfinished key has waited."""
+        """Return how long the oldest unfinished job has waited."""
         now_ms = self._context.wall_ms()
         return max(now_ms - next(iter(self.pending.values()), now_ms), 0) / 1000
 
     async def run(self) -> None:
-        """Work until cancelled. After an error, a second call continues with all unfinished keys."""
+        """Work until cancelled. After an error, a second call continues with all unfinished jobs."""
         self._retry_at = -math.inf
         self._is_starting = True
         self.rescan()
@@ -136,11 +136,11 @@ class Follower(ABC, Generic[Key]):
                 log.debug("%s is interrupted, and continues in %g s: %s", self.name, self.retry_s, errors.exceptions)
                 await trio.sleep(self.retry_s)
             except* (RowDamagedError, DataKeyDamagedError) as errors:
-                log.error("%s cannot find its work; see caretrace health: %s", self.name, errors.exceptions)
+                log.error("%s cannot load its pending jobs; see caretrace health: %s", self.name, errors.exceptions)
                 await trio.sleep(DAMAGE_RETRY_S)
 
     async def step(self, *, retries: bool = True) -> None:
-        """Do one round: call ``keys_due`` if it is time, and work on the new keys. With ``retries``, on all keys."""
+        """Do one round: call ``pending_jobs`` if it is due, and run the new jobs. With ``retries``, run all."""
         try:
             if trio.current_time() >= self._rescan_at:
                 await self._scan()
@@ -159,13 +159,13 @@ class Follower(ABC, Generic[Key]):
         self._retry_at = retry_at if retries else min(retry_at, self._retry_at)
 
     async def _work_around_damage(self, keys: Sequence[Key]) -> set[Key]:
-        """Return the unfinished keys. A damaged row of the store stops only the keys that need it."""
+        """Return the unfinished jobs. A damaged row of the store stops only the jobs that need it."""
         try:
             return set(await self.work(keys))
         except* (RowDamagedError, DataKeyDamagedError) as errors:
             if len(keys) == 1 and keys[0] not in self._damaged:
                 self._damaged.add(keys[0])
-                log.error("%s waits for a damaged row; see caretrace health: %s", self.name, errors.exceptions)
+                log.error("%s is blocked by a damaged row; see caretrace health: %s", self.name, errors.exceptions)
         if len(keys) == 1:
             return {*keys}
         half = len(keys) // 2
@@ -182,7 +182,7 @@ class Follower(ABC, Generic[Key]):
 
 
 class SingleJob(Follower[None]):
-    """Work that needs no keys, because ``do`` finds all of it in the state and on the disk."""
+    """A worker with only one job, because ``do`` finds all its work in the state and on the disk."""
 
     follows_blocks: ClassVar[bool] = True
 
@@ -192,12 +192,12 @@ class SingleJob(Follower[None]):
 
     @override
     def keys_in(self, block: CommittedBlock) -> list[None]:
-        """Look after each block, if blocks cause this work."""
+        """Return the job for each block, if ``follows_blocks`` is set."""
         return [None] if self.follows_blocks else []
 
     @override
     async def keys_due(self) -> list[None]:
-        """Always look."""
+        """Return the job, which may always be pending."""
         return [None]
 
     @override
@@ -207,7 +207,7 @@ class SingleJob(Follower[None]):
 
 
 async def unfinished_of(keys: Iterable[Key], work: Callable[[Key], Awaitable[bool]]) -> list[Key]:
-    """Work on all keys at the same time. Return those for which ``work`` returns False."""
+    """Run all jobs concurrently. Return those for which ``work`` returns False."""
     unfinished = []
 
     async def run(key: Key) -> None:
