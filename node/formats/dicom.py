@@ -83,7 +83,7 @@ def _has_too_many(elements: memoryview, order: str) -> bool:
             continue
         if kind in _LONG_KINDS:
             (length,), at = long(elements, at), at + 4
-        elif not (kind.isalpha() and kind.isupper()):  # The file states no kinds.
+        elif not (kind.isalpha() and kind.isupper()):  # The file uses implicit VR.
             (length,) = long(elements, at - 4)
         if group == _PIXELS and length == _UNDEFINED:
             break
@@ -116,7 +116,7 @@ def _resource(data: Dataset) -> dict[str, Any]:
         is_padded_text = document.find(b"\0") == len(document) - 1
         found["contained"].append({"resourceType": "Binary", "data": document[:-1] if is_padded_text else document})
         return found | {"resourceType": "Basic", "created": day}
-    # Only a structured report is all text. Pixels and waveforms are not looked into.
+    # Only a structured report is all text. Pixels and waveforms are not inspected.
     return (
         found
         | {"resourceType": "ImagingStudy", "started": day}

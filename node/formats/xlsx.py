@@ -115,7 +115,7 @@ def sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
 
 
 def whole_sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
-    """Yield the same as ``sheets``, for readers that take hidden rows too. ``note`` gets a sentence about these."""
+    """Like ``visible_sheets``, for readers that use hidden rows too. ``note`` gets a warning about these."""
     for sheet in sheets(file, note):
         if sheet.hidden:
             note(f"{sheet.about_hidden_rows()}; hidden rows were read too")

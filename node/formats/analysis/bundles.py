@@ -43,14 +43,14 @@ class BundleEntry(NamedTuple):
 
 
 class Insertion(NamedTuple):
-    """The new ``contents`` of resources, and for each inserted part one of its ``wholes``. Both are by position."""
+    """The new ``contents`` of resources, and a parent (``wholes``) for each inlined resource. Both are by position."""
 
     contents: dict[int, bytes]
     wholes: dict[int, int]
 
 
 def bundle_labels(meta: Any, resources: Iterable[Json]) -> list[str]:
-    """Return the labels of a Bundle that none of its resources has. Then each of them may be meant."""
+    """Return the labels of a Bundle that none of its resources has. They may apply to any of them."""
     stated = security_labels({"meta": meta})
     carried = {label for each in resources for label in security_labels(each)} if stated else set()
     return [label for label in stated if label not in carried]
@@ -200,7 +200,7 @@ def _as_contained(medicine: Json, own_id: str, reference: str) -> Json:
 
 
 def _tag(resource: Json, reference: str) -> None:
-    """Note which reference was replaced. If the part is a record too, labels and exclusions still reach it."""
+    """Record which reference was replaced. If the part is a record too, labels and exclusions still reach it."""
     tags, tag = [*values_at(resource, "meta.tag")], _tag_of(reference)
     resource["meta"] = _meta_of(resource) | {"tag": tags if tag in tags else [*tags, tag]}
 

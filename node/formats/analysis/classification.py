@@ -1,6 +1,6 @@
-"""Decides how a FHIR R4 resource is filed as a record: patient, categories, days, sensitivity and version.
+"""Classifies a FHIR R4 resource for ingest: patient, categories, days, sensitivity and version.
 
-All imports use ``classify``. It is pure, reports its guesses, and refuses a resource if it cannot decide.
+All imports use ``classify_resource``. It is pure, reports its guesses, and refuses a resource if it cannot decide.
 """
 
 import json
@@ -31,7 +31,7 @@ from node.formats.text_extraction import text_in
 # --- Classification ---------------------------------------------------------------------------------------------------
 
 
-# What lies in a record beside what it says: the tube, the pill, who wrote it.
+# Supporting resources without clinical statements of their own, such as the specimen or the drug.
 _BESIDE = frozenset(
     {"Binary", "Device", "DeviceMetric", "Medication", "Provenance", "Questionnaire", "ServiceRequest", "Specimen"}
 )
@@ -51,7 +51,7 @@ LABEL_GUESSES = {
 UNREAD = "not all of it is text that can be read, as in a scan: label it yourself if it is sensitive"
 SHUT = "a document in it cannot be read ({}), so it is filed so that every exclusion applies"
 NOT_COMPARED = (
-    "the patient in the document was not compared, because this hospital knows neither the number nor a name or birth "
+    "the patient in the document was not compared, because this hospital knows neither the MRN nor a name or birth "
     "date to compare with: check it yourself"
 )
 NO_CONTENT = "an attachment without data and url"
@@ -60,18 +60,18 @@ NO_CONTENT = "an attachment without data and url"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Classification:
-    """How a record is filed.
+    """The categories, clinical dates and security labels of a record.
 
     Attributes:
         categories: all of them, the strictest first.
         first_day: the earliest day it is about (YYYY-MM-DD), empty if unknown.
         last_day: the latest, ``9999-12-31`` while it lasts.
-        labels: the sensitivities on it, and on what lies in it; those too that were guessed.
-        guessed_labels: those that only its words or codes speak for, and ``genetics`` if that category is guessed so.
+        labels: the sensitivity labels of it and of its embedded content, including guessed ones.
+        guessed_labels: those inferred only from its text or codes, and ``genetics`` if that category is guessed so.
         labels_left_out: other security labels.
         is_withdrawn: its source says that it was entered in error.
         missing: the addresses of documents that did not come with it, or ``NO_CONTENT``.
-        guesses: what the resource does not say itself, in words.
+        guesses: messages about what was inferred rather than stated.
     """
 
     categories: tuple[str, ...]
@@ -92,7 +92,7 @@ class Classification:
 
 @dataclass(frozen=True, slots=True)
 class StatedFacts:
-    """What a person, or the Bundle around it, says of a record. It adds to what the record says of itself.
+    """Metadata that a user or the enclosing Bundle states for a record, in addition to the record's own.
 
     ``not_about`` are topics, by their labels or ``genetics``, that a person has denied: they are not guessed.
     """
@@ -110,7 +110,7 @@ _Objects = Iterable[tuple[str, dict[str, Any]]]
 def classify(
     resource: dict[str, Any], patient: PatientNames | None, year_max: int, stated: StatedFacts = NOTHING_STATED
 ) -> Classification:
-    """Decide how a resource is filed as a record of a patient.
+    """Return the categories, clinical dates and labels of a patient's resource.
 
     Without ``patient`` its subject is not compared: the caller has named the patient. Years after ``year_max`` count
     as unknown. Documents in its attachments count like files of their own.
@@ -170,7 +170,7 @@ def classify(
 
 
 def holds_nothing(resource: dict[str, Any]) -> bool:
-    """Tell whether a resource has no attachment, and no other resource in it. Its filing then gives no warning."""
+    """Tell whether a resource has no attachment and no nested resource. Its ingest then gives no warning."""
     return not any(
         place in _ATTACHMENTS
         or place.lower().endswith("attachment")
@@ -182,7 +182,7 @@ def holds_nothing(resource: dict[str, Any]) -> bool:
 
 
 def _topics_in(contents: Contents) -> tuple[set[str], bool]:
-    """Return the topics of all that lies in a resource, and whether all of it was looked into."""
+    """Return the sensitive topics of a resource's contents, and whether all of them could be inspected."""
     letters = [text_in(each) for each in contents.files]
     said = statements_of(contents.own + contents.attached, (*contents.texts, *(each.words for each in letters)))
     topics = topics_of(said.text, said.codes) | ({GENETICS} if _names_genetic_test(said.names) else set())
@@ -190,7 +190,7 @@ def _topics_in(contents: Contents) -> tuple[set[str], bool]:
 
 
 def is_about_unread(guess: str) -> bool:
-    """Tell whether a guess says that some content was not looked into."""
+    """Tell whether a guess says that some content was not inspected."""
     return guess == UNREAD or guess.startswith(SHUT.partition("{")[0])
 
 
@@ -209,7 +209,7 @@ def _days_of_all(found: Sequence["Days"]) -> "Days":
 
 
 def _require_numbers(documents: Iterable[dict[str, Any]], patient: PatientNames) -> None:
-    """Refuse an attached document that has another number of a system in which the patient has one.
+    """Refuse an attached document that has a different MRN in one of the patient's identifier systems.
 
     Raises:
         FhirError: ``fhir.other_patient``.
@@ -235,9 +235,9 @@ def _missing_labels(topics: set[str], labels: Iterable[str]) -> tuple[str, ...]:
 
 
 def security_labels(resource: dict[str, Any]) -> tuple[str, ...]:
-    """Return the labels of a resource and of all that lies in it, each once: who reads it reads that too.
+    """Return the distinct labels of a resource and of everything nested in it, since a reader gets that too.
 
-    A law counts as its topics. A label without a code is returned by its words, so that the user is told of it.
+    A label for a law counts as its topics. A label without a code is returned as its text, so that the user is told.
     """
     return _labels_of(objects_of(resource))
 
@@ -345,9 +345,9 @@ def is_dated(resource: dict[str, Any], day: str) -> bool:
 
 
 def spanning(days: Days, within: Iterable[Days]) -> Days:
-    """Extend the days of a resource to when that happened which lies in it: a report may repeat results of years.
+    """Extend a resource's date range to the dates of its nested resources: a report may repeat old results.
 
-    A resource without a date stays without one, since it may hold more of which nobody knows the date.
+    An undated resource stays undated, because it may hold other content of unknown date.
     """
     if not days.first:
         return days
@@ -358,7 +358,7 @@ def spanning(days: Days, within: Iterable[Days]) -> Days:
 
 
 def joined(found: Days, stated: tuple[str, str]) -> Days:
-    """Return the days from the first to the last of what a resource says and what a person does."""
+    """Return the range that covers both the resource's own dates and those that a user has stated."""
     if found.guess:
         return Days(*stated)
     if (found.first, found.last) == stated:
@@ -393,7 +393,7 @@ def _spans(value: Any, year_max: int) -> Iterator[tuple[str, str]]:
 
 
 def _days(text: Any, year_max: int) -> tuple[str, str] | None:
-    """Return the first and the last day of a year, a month, a day or a moment; of a moment, the day where it was."""
+    """Return the first and the last day of a year, a month, a day or a moment; a moment counts by its local day."""
     if not isinstance(text, str) or text[10:11] not in ("", "T", " "):
         return None
     parts = text[:10].split("-")
@@ -450,7 +450,7 @@ _CODES_OF = {
 _BY_CODE = {code.casefold(): name for name, codes in _CODES_OF.items() for code in codes.split()}
 
 # LOINC codes of documents and their sections, and of results: HLA-B27, those of HL7's Genomics Reporting guide (with
-# SNOMED CT's code of a genetic test), and of FHIR's vital signs profile. The program has not LOINC's table of classes.
+# SNOMED CT's code of a genetic test), and of FHIR's vital signs profile. LOINC's table of classes is not included.
 _LOINC_OF = {
     "laboratory": "11502-2 30954-2",
     "medication": "56445-0",
@@ -486,7 +486,7 @@ _IMAGING_WORDS = re.compile(
     re.IGNORECASE,
 )
 
-# What these are is said by their codings; the type counts where those say nothing.
+# The codings of these types decide their category. The default applies if they have no known one.
 _SAID_BY_CODING = {"Observation": "laboratory", "DiagnosticReport": "laboratory", "ServiceRequest": "procedure"}
 _SAID_BY_TYPE = {
     kind: category.name for category in CATEGORIES.values() for kind in category.resource_types if kind != "Bundle"

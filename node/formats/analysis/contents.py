@@ -1,8 +1,8 @@
-"""Finds everything that lies in a resource: attachments, Binaries, archives, and the files within those.
+"""Finds everything embedded in a resource: attachments, Binaries, archives, and the files within those.
 
 One reader opens them all, to any depth within its limits. It goes by their bytes, never by a stated content type. It
 fails closed: a clinical document that it cannot parse, or a limit that it reaches, is a fault. The caller then refuses
-the file, or files it so that every exclusion applies.
+the file, or classifies it so that every exclusion applies.
 """
 
 import json
@@ -24,7 +24,7 @@ from node.formats.fhir.file_formats import GZIP, PARTIAL, documents_in_xml, is_d
 from node.formats.text_extraction import PDF, TEXT_BYTES_MAX, ZIP, decode_text, from_base64, is_plain, join_words
 
 LEVELS_MAX = 8
-"""How deep files may lie within files."""
+"""How deep files may be nested."""
 FILES_MAX = 10_000
 PDFS_MAX = 100
 """Each PDF takes a process of its own."""
@@ -54,18 +54,18 @@ Json = dict[str, Any]
 
 @dataclass(slots=True, kw_only=True)
 class Contents:
-    """What lies in a resource.
+    """The objects, documents and files that are embedded in a resource.
 
     Attributes:
         own: the resource and its objects, each with the name of its element.
         documents: the resources in its files. CDA, HL7 version 2 and DICOM are converted.
         attached: the objects of these documents.
         texts: the plain text of files.
-        files: files that hold no others, such as PDFs and pictures. ``text_in`` reads them.
+        files: files that hold no others, such as PDFs and pictures. ``extract_text`` reads them.
         faults: why documents could not be read.
         refusal: the fault of the resource itself, if it is a file of JSON or XML that cannot be parsed.
-        is_partial: some of it was not looked into, such as the pixels of a DICOM file.
-        has_loose_files: some of its files are no documents, and lie in none.
+        is_partial: some of it was not inspected, such as the pixels of a DICOM file.
+        has_loose_files: some of its files are neither documents nor embedded in one.
     """
 
     own: list[tuple[str, Json]]
@@ -80,7 +80,7 @@ class Contents:
 
 
 def contents_of(resource: Json) -> Contents:
-    """Read all that lies in a resource. A file that is no resource is a Binary whose ``data`` are its bytes."""
+    """Extract everything embedded in a resource. Pass any other file as a Binary whose ``data`` are its bytes."""
     return _Reader(resource).read()
 
 
@@ -98,7 +98,7 @@ def documents_in(resource: Json) -> list[Json]:
 
 
 def is_hl7(beginning: bytes) -> bool:
-    """Say whether a file that begins so has messages of HL7 version 2."""
+    """Tell from a file's first bytes whether it has HL7 v2 messages."""
     return _HL7.match(decode_text(beginning[:256])) is not None
 
 
@@ -136,7 +136,7 @@ class _Reader:
         self._files_left -= 1
         self._bytes_left -= len(content)
         if around.level >= LEVELS_MAX:
-            raise _LimitError(f"files lie more than {LEVELS_MAX} levels deep")
+            raise _LimitError(f"files are nested more than {LEVELS_MAX} levels deep")
         if self._files_left < 0 or self._bytes_left < 0:
             raise _LimitError(f"it holds more than {FILES_MAX} files, or {UNPACKED_BYTES_MAX >> 20} MiB")
         self._waiting.append((content, around._replace(level=around.level + 1)))
@@ -244,9 +244,9 @@ def _documents(content: bytes, text: str) -> list[Json]:
     elif text.startswith(("{", "[")):
         found = list(_resources_in_json(text))
     else:
-        raise ValueError("it stands within other text")
+        raise ValueError("it is surrounded by other text")
     if not found:
-        raise ValueError("it stands within a text of the file")
+        raise ValueError("it is embedded in a text field of the file")
     return found
 
 

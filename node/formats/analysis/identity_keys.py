@@ -1,7 +1,8 @@
-"""Reads how a FHIR R4 resource relates to other records: what it refers to, what it is a part of, and what it is.
+"""Reads what identifies a FHIR R4 resource, what it refers to, and what it is a part of.
 
-The first sections follow references within a file. They replace references by record ids, and file parts as strictly as
-their wholes. The facts of a resource are its names, its subject matter and its version. Its title comes last.
+The first sections follow references within a file. They replace references by record ids, and classify child resources
+(``parts``) as strictly as their parents (``wholes``). A resource's identity keys are its ids, its subject matter and
+its version. Its title comes last.
 """
 
 import json
@@ -37,7 +38,7 @@ from node.formats.fhir.file_formats import is_markup, parse_resource, resource_i
 
 
 RECORD_URN = "urn:caretrace:record:"
-"""A reference that begins so names a record by its id."""
+"""A reference with this prefix names a record by its id."""
 INSERTED_FOR = "urn:caretrace:inserted-for"
 """The system of a tag whose code is the reference to a Binary or Medication that is now within the resource."""
 _MARK = "urn:caretrace:name-from-file"
@@ -120,7 +121,7 @@ def _reference_in(literal: bytes) -> str:
     try:
         return without_version(str(json.loads(literal)))
     except ValueError:
-        # It is not UTF-8, so it is no reference that anything could be called by.
+        # It is not UTF-8, so it cannot refer to anything.
         return ""
 
 
@@ -168,11 +169,11 @@ class NamedResource(Protocol):
 
 
 class FiledResource(NamedResource, Protocol):
-    """A resource of a file, and how it would be filed alone."""
+    """A resource of a file, with its own classification."""
 
     @property
     def filed(self) -> Classification:
-        """How it would be filed alone."""
+        """Its classification, before it inherits from other resources."""
 
 
 def refers_to(content: bytes, names: Container[str]) -> bool:
@@ -181,7 +182,7 @@ def refers_to(content: bytes, names: Container[str]) -> bool:
 
 
 def file_parts(resources: Sequence[FiledResource]) -> list[Classification]:
-    """Return how the resources of a file are filed, each with what it takes over from those that it is a part of.
+    """Return the classification of each resource, including what it inherits from those that it is a part of.
 
     Every part takes over the labels, and the results of a genetic report or panel take over that category. A Binary
     says nothing about itself, so it takes over all categories, the days, and a mark as entered in error.
@@ -209,7 +210,7 @@ def file_parts(resources: Sequence[FiledResource]) -> list[Classification]:
 
 
 def _as_part_of(part: Classification, whole: Classification, whole_type: str, part_type: str) -> Classification:
-    """Return the filing of a part that belongs to a whole with this filing."""
+    """Return a part's classification after it has inherited from its whole."""
     categories = {*whole.categories}
     if part_type != "Binary":
         categories &= {"genetics"} if whole_type in RESULTS else set()
@@ -227,7 +228,7 @@ def _as_part_of(part: Classification, whole: Classification, whole_type: str, pa
 
 
 def _binary(part: Classification, wholes: Sequence[Classification]) -> Classification:
-    """Return the filing of a Binary before it takes over categories. It has no date if one of its wholes has none."""
+    """Return a Binary's classification before it inherits categories. It is undated if one of its wholes is."""
     is_dated = all(each.first_day for each in wholes)
     return replace(
         part,
@@ -295,8 +296,8 @@ def referred_first(resources: Sequence[NamedResource]) -> Iterator[int]:
                 path.append((following, iter(links[following])))
 
 
-# --- Facts ------------------------------------------------------------------------------------------------------------
-# ``node.hospital.records.record_identity`` compares these facts. It only tests texts for equality, so the node stores
+# --- Identity keys ----------------------------------------------------------------------------------------------------
+# ``node.hospital.records.record_identity`` compares these keys. It only tests texts for equality, so the node stores
 # keyed digests in their place.
 
 
@@ -341,7 +342,7 @@ class Address(msgspec.Struct, frozen=True, array_like=True):
     Attributes:
         name: its type and id, such as ``Condition/5``; empty without an id.
         server: the server that gave this id, such as ``https://ehr.example/fhir``; empty if it is unknown.
-        system: the program or import that sent it; empty if it is unknown, as for records of earlier releases.
+        system: the service client or import that sent it; empty if it is unknown, as for records of earlier releases.
     """
 
     name: str = ""
@@ -350,7 +351,7 @@ class Address(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Facts(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """What one version of a record says about itself. Nodes store this form: do not rename fields.
+    """The values by which ingest recognises duplicates and new versions. Stored: do not rename fields.
 
     Attributes:
         content: digest of everything except names, patient, ``meta``, references and mere spelling.
@@ -427,7 +428,7 @@ def begin_digest(content: bytes = b"") -> blake2b:
 
 
 def facts_in(content: bytes, resource: Json | None, system: str = "", url: str = "") -> Facts:
-    """Return the facts of a content. ``resource`` is what it holds, and ``url`` its ``fullUrl``."""
+    """Return the identity keys of a content. ``resource`` is what it holds, and ``url`` its ``fullUrl``."""
     if resource is None or "resourceType" not in resource or isinstance(resource.get("data"), bytes):
         return Facts(content=begin_digest(content).hexdigest(), address=Address(system=system), names=_set(url))
     facts = facts_of(resource, system, url)
@@ -437,7 +438,7 @@ def facts_in(content: bytes, resource: Json | None, system: str = "", url: str =
 
 
 def facts_of(resource: Json, system: str = "", url: str = "") -> Facts:
-    """Return the facts of a resource, whatever its elements contain."""
+    """Return the identity keys of a resource, whatever its elements contain."""
     kind, meta = str(resource["resourceType"]), _object(resource.get("meta"))
     own_id = resource["id"] if isinstance(resource.get("id"), str) else ""
     address = Address(f"{kind}/{own_id}" if own_id else "", _server(kind, own_id, url), system)
@@ -759,7 +760,7 @@ def _named(resource: Json, paths: Iterable[str]) -> frozenset[str]:
 
 
 def stays_by_identifier(resource: Json) -> Iterator[str]:
-    """Yield the names of the stays that a resource names by an identifier, or by a search for one."""
+    """Yield the names of the encounters that a resource names by an identifier, or by a search for one."""
     for stay in (_object(each) for path in _STAYS for each in values_at(resource, path)):
         kind = "EpisodeOfCare" if stay.get("type") == "EpisodeOfCare" else "Encounter"
         yield from identifiers_in(kind, [stay.get("identifier")])

@@ -1,4 +1,4 @@
-"""Tells what a search must know about a content to select and sort it without opening it again."""
+"""Extracts the fields by which a search selects and sorts a record without decrypting it again."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -27,16 +27,16 @@ class SearchFacts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     relevance: Relevance | None
 
     def dates_for(self, kind: str, added: str) -> Dates:
-        """Return what ``dates_of`` returns for the content."""
+        """Return what ``search_dates_of`` returns for the content."""
         return {**dates_of({}, kind, added), **(self.dates if kind == self.kind else {})}
 
 
 AMBIGUOUS = SearchFacts("", {}, tuple(sorted(ALL_KINDS)), None)
-"""The facts of a resource that has a name twice. The gateway does not show it."""
+"""The fields of a resource with a duplicate JSON key. The gateway does not show it."""
 
 
 def search_facts_of(resource: dict[str, Any] | None, categories: Iterable[str]) -> SearchFacts:
-    """Return the facts of a resource, or of a file that is none. Only such a file counts by its ``categories``."""
+    """Return the search fields of a resource or of another file. ``categories`` count only for the latter."""
     unsearched = tuple(sorted(unsearched_kinds(resource, categories)))
     # A file that is no resource stands as a Binary.
     if not resource or resource is UNREADABLE or isinstance(resource.get("data"), bytes):

@@ -21,7 +21,7 @@ _CODINGS = frozenset({"coding", "valueCoding"})
 
 
 class Statements(NamedTuple):
-    """What a resource says.
+    """The texts and the codings of a resource.
 
     Attributes:
         names: names, titles, results and conclusions, each for itself.

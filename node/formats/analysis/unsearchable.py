@@ -33,7 +33,7 @@ _BY_TITLE = [(re.compile(words, re.IGNORECASE), kinds) for kinds, _, words in _S
 def unsearched_kinds(resource: dict[str, Any] | None, categories: Iterable[str]) -> frozenset[str]:
     """Return the types that a record may hold beside the resource that it is. None is a record that nobody can read.
 
-    A file without such structure, such as a scan, counts by the ``categories`` that it was filed under.
+    A file without such structure, such as a scan, counts by its ``categories``.
     """
     filed = {*categories}
     by_category = frozenset(kind for kind, names in CATEGORY_OF.items() if not filed.isdisjoint(names))

@@ -1,7 +1,7 @@
-"""Writes the lines of a trail as FHIR R4 AuditEvents, by IHE's Basic Audit Log Patterns (Patient*, PrivacyDisclosure).
+"""Writes audit trail entries as FHIR R4 AuditEvents, by IHE BALP (the profiles Patient* and PrivacyDisclosure).
 
-A profile is claimed only where all that it demands is there: a reading that was refused or not served is an AuditEvent
-like any other. What BALP calls the request's id is the transaction, whose receipt proves the line.
+An event claims a profile only if it meets all of it: a read that was refused or not served is a plain AuditEvent.
+BALP's request id is the transaction, whose receipt proves the entry.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ _DICOM = "http://dicom.nema.org/resources/ontology/DCM"
 _TERMINOLOGY = "http://terminology.hl7.org/CodeSystem/"
 _SOURCE, _DESTINATION = ("110153", "Source Role ID"), ("110152", "Destination Role ID")
 _SUCCESS, _FAILURE = "0", "4"
-# What a line's act is to a FHIR server: the interaction, the action's code, and BALP's profile of it.
+# For each action of a trail entry: the FHIR interaction, the action code, and the BALP profile.
 _INTERACTIONS: dict[str, tuple[str, str, str | None]] = {
     "read": ("read", "R", "PatientRead"),
     "add-record": ("create", "C", "PatientCreate"),
@@ -42,9 +42,9 @@ _OTHER = ("operation", "E", None)
 def bundle(
     lines: Sequence[Line], genesis: Genesis, members: Sequence[Line], *, are_disclosures: bool = False
 ) -> Resource:
-    """Return a Bundle with an AuditEvent for each line; of the members it takes where their nodes are.
+    """Return a Bundle with an AuditEvent for each trail entry. ``members`` provides the nodes' addresses.
 
-    ``are_disclosures``: the lines are readings that were served, and told as their custodians' disclosures.
+    ``are_disclosures``: the entries are served reads, and are written as their custodians' disclosures.
     """
     writer = _Writer(genesis, {str(each.get("name")): list(each.get("addresses") or ()) for each in members})
     write = writer.disclosure if are_disclosures else writer.event
@@ -53,7 +53,7 @@ def bundle(
 
 
 def event_id(line: Line) -> str:
-    """Return what names the event of a line: its transaction or, if that is about several records, a digest of both."""
+    """Return an entry's event id: its transaction, hashed with its record if the transaction has several."""
     transaction = str(line["transaction"])
     if "together" not in line:
         return transaction
@@ -75,7 +75,7 @@ class _Writer:
         self._addresses = addresses
 
     def event(self, line: Line) -> Resource:
-        """Return the AuditEvent of one line."""
+        """Return the AuditEvent of one trail entry."""
         interaction, action, profile = _INTERACTIONS.get(str(line["action"]), _OTHER)
         why_not = _failure(line)
         is_whole = profile and not why_not and line.get("patient") and _data(line)
@@ -104,7 +104,7 @@ class _Writer:
         return event
 
     def disclosure(self, line: Line) -> Resource:
-        """Return a reading that was served as its custodian would record that it disclosed something."""
+        """Return a served read as its custodian's disclosure event."""
         observer = self._who(str(line["custodian"] or line["member"]), line)
         lifecycle = _coding(_TERMINOLOGY + "iso-21089-lifecycle", "disclose", "Disclose Record Lifecycle Event")
         return self.event(line) | {
@@ -145,7 +145,7 @@ class _Writer:
         return [*nodes, user]
 
     def _who(self, name: str, line: Line) -> Resource:
-        """Refer to a person or a member, by the name that a line gives its actor and their hospital."""
+        """Refer to a person or a member, by the name that an entry gives its actor and their hospital."""
         if is_did(name):
             who: Resource = {"identifier": {"system": URI_SYSTEM, "value": name}}
             return who | ({"display": line["actor_name"]} if name == line["actor"] and line.get("actor_name") else {})

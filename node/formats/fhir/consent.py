@@ -47,7 +47,7 @@ T = TypeVar("T")
 SCOPE = ("http://terminology.hl7.org/CodeSystem/consentscope", "patient-privacy")
 CATEGORY = (LOINC, "59284-0")
 LIMITS = "urn:caretrace:consent:"
-"""Where the limits that FHIR lacks begin. They are modifier extensions: a program that does not know them must stop."""
+"""The URL prefix of the limits that FHIR lacks. As modifier extensions, other software must not ignore them."""
 
 POLICY = "urn:caretrace:consent-policy"
 """The rules by which the ledger decides (docs/spec/contracts.md). R4 and IHE require a consent to name its policy."""
@@ -57,7 +57,7 @@ _ACT_CODES = "http://terminology.hl7.org/CodeSystem/v3-ActCode"
 _OPTED: dict[tuple[str, str], Effect] = {(_ACT_CODES, "OPTIN"): "permit", (_ACT_CODES, "OPTOUT"): "deny"}
 _FLAGS = ("exclusion", "emergency", "grant")
 
-# What says nothing about who may do what. Whatever else nobody has asked for is refused: it might be a rule.
+# Elements that do not affect access. Any other unread element is refused, because it might be a rule.
 _PAPERS = ("identifier", "language", "contained", "organization", "sourceAttachment", "sourceReference", "policy")
 _POLICY = [{"uri": POLICY}]
 _STATUS = {True: "active", False: "inactive"}
@@ -67,9 +67,9 @@ _TO_SIGN = ("active", "proposed")
 
 @dataclass(frozen=True, kw_only=True)
 class StatedConsent:
-    """A Consent as the ledger takes it: whose, given by whom, whether it stands, and the call.
+    """A Consent in the ledger's terms: patient, performer, status, and transaction payload (``call``).
 
-    ``exclusion`` is a second call, to be sent before ``call``: the document denies something and permits exceptions.
+    ``exclusion`` is a second payload, sent before ``call``: the document denies something and permits exceptions.
     ``lacks_purpose``: it permits them for no purpose, so ``call`` is that exclusion, and nothing is granted.
     ``left_out`` are the paths of what the resource says beside its rules.
     ``paused_for`` are people whom it names but does not permit now, because they have changed hospital.
@@ -88,14 +88,14 @@ class StatedConsent:
 
     @property
     def calls(self) -> list[Grant | Exclude]:
-        """All calls that the document becomes, in the order in which they are sent."""
+        """All payloads that the document becomes, in the order in which they are sent."""
         return [self.call] if self.exclusion is None else [self.exclusion, self.call]
 
 
 def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) -> StatedConsent:
     """Read a Consent. ``purposes`` are what it permits for, if it names none.
 
-    A root that denies shuts out whatever else is granted. If it contains permits, they are granted too.
+    A root that denies overrides whatever else is granted. If it contains permits, they are granted too.
 
     Raises:
         FhirError: names all elements that are not enforced, not understood, or not of FHIR's form.
@@ -143,7 +143,7 @@ def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) ->
 
 
 def write_consent(stated: StatedConsent, names: Names) -> dict[str, Any]:
-    """Write a Consent with everything that the call says."""
+    """Write a Consent with everything that the payload says."""
     call = stated.call
     patient, performer = encode_did(stated.patient), encode_did(stated.performer)
     paused = [
@@ -168,7 +168,7 @@ def write_consent(stated: StatedConsent, names: Names) -> dict[str, Any]:
 
 
 def complete_draft(draft: dict[str, Any], names: Names, name: str, day: str) -> dict[str, Any]:
-    """Add to a proposed Consent what R4 and IHE require of every one, where it says nothing of it: no rules.
+    """Add the missing elements that R4 and IHE require to a proposed Consent. They change no rule.
 
     ``name`` is the id of the draft, and ``day`` the one on which it was made.
     """
@@ -254,7 +254,7 @@ def _read_kind(consent: Element) -> None:
     scope, categories = consent.element("scope"), consent.elements("category")
     if scope is None or _read_concept(scope) != SCOPE:
         raise FhirError("fhir.not_enforced", "Consent.scope", f"privacy consents only: {'|'.join(SCOPE)}")
-    # Where a consent is filed rules nothing; R4 wants one category at least, and we write the one of IHE.
+    # The category does not affect access. R4 requires at least one, and we write that of IHE.
     for category in categories:
         codings = [(each.text("system"), each.text("code")) for each in category.elements("coding")]
         if codings != [CATEGORY]:
@@ -277,7 +277,7 @@ def _read_people(consent: Element, names: Names) -> tuple[bytes, bytes]:
 
 def _read_person(element: Element | None, path: str, names: Names) -> bytes:
     if element is None:
-        raise FhirError("fhir.invalid", path, "name somebody")
+        raise FhirError("fhir.invalid", path, "must name a person")
     name = names.read_reference(element)
     if not is_did(name):
         raise FhirError("fhir.unknown_reference", path, f"{name} is not a person with a key")
@@ -325,8 +325,8 @@ def _write_limits(call: Grant | Exclude, *, is_whole: bool) -> list[dict[str, An
     return written
 
 
-# --- From provisions to calls -----------------------------------------------------------------------------------------
-# A Consent becomes a grant, an exclusion, or both. A root that denies shuts out everybody it is about, whatever else is
+# --- From provisions to payloads --------------------------------------------------------------------------------------
+# A Consent becomes a grant, an exclusion, or both. A root that denies excludes everybody it is about, whatever else is
 # granted. Provisions in it that permit are exceptions (IHE PCF: "exceptions to the base consent"): the exclusion spares
 # them, and a grant permits them.
 
@@ -339,9 +339,9 @@ _CRITERIA = ("period", "actions", "purposes", "categories", "tags", "records", "
 
 @dataclass(frozen=True)
 class Calls:
-    """What a document becomes; ``exclusion`` is there if ``call`` is only the half of it that permits.
+    """The payloads for a Consent. ``exclusion`` is set if ``call`` covers only its permitting half.
 
-    ``lacks_purpose``: the document permits something for no purpose, so only what it denies became a call.
+    ``lacks_purpose``: the document permits something without a purpose, so only its denials became a payload.
     """
 
     call: Grant | Exclude
@@ -358,7 +358,7 @@ def calls_of(
     is_typed: bool,
     purposes: tuple[str, ...] = (),
 ) -> Calls:
-    """Return the calls that a document means.
+    """Return the grant, the exclusion or both for a Consent's root provision.
 
     Args:
         root: what the document permits and denies.
@@ -366,7 +366,7 @@ def calls_of(
         dated: when the consent was given.
         limits: the modifier extensions, by their names.
         is_typed: whether the root says itself that it permits or denies. R4 lets it say nothing.
-        purposes: what is permitted for if the document does not say it.
+        purposes: the default purposes, if the document names none.
 
     Raises:
         FhirError: the document is not clear, or only grants, and without a purpose.
@@ -400,7 +400,7 @@ def calls_of(
 
 
 def _root_of(call: Grant | Exclude) -> Provision:
-    """Return a call's provision as a document says it."""
+    """Return a payload's provision as a document says it."""
     if isinstance(call, Exclude):
         return call.provision
     meant = {named: unnamed for unnamed, named in _UNNAMED.items()}
@@ -413,7 +413,7 @@ def permits(provision: Provision) -> bool:
 
 
 def _give_type(root: Provision) -> tuple[Provision, str]:
-    """Return a root without a type as one that says nothing itself, and the only call that it becomes, if only one."""
+    """Give an untyped root a neutral type. Also return ``grant`` or ``exclude`` if it becomes only that."""
     if len(root.provisions) == 1 and (merged := _merge(root, root.provisions[0])) is not None:
         return merged, ""
     # A label includes others, and which ones depends on whether it permits or denies.
@@ -509,7 +509,7 @@ _ROLES = frozenset(
 )
 """Roles of those who get the information: recipients, and agents such as a patient's app."""
 _OF_MANY_CATEGORIES = frozenset({"laboratory", "note", "document"})
-"""What is filed under these by its resource type may as well be of any other category."""
+"""A resource that gets one of these categories by its type may also belong to any other."""
 
 
 def _read_coding(element: Element) -> tuple[str, str]:
@@ -626,7 +626,7 @@ def _read_codes(
 def _read_classes(elements: Sequence[Element], *, is_permit: bool) -> tuple[str, ...]:
     """Return the categories that classes of content mean. Some systems name resource types instead.
 
-    A denial of a type shuts out its whole category. A permit for it needs a category that holds nothing else.
+    A denial of a type excludes its whole category. A permit for it needs a category that holds nothing else.
     """
     codings: list[tuple[Element, tuple[str, str]]] = []
     for element in elements:

@@ -68,7 +68,7 @@ def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
 
 @lru_cache(maxsize=4096)
 def _steps(path: str) -> tuple[tuple[str, ...], ...]:
-    """Return the names that each step of a path may have. Filing one record follows about a hundred paths."""
+    """Return the names that each step of a path may have. Ingesting one record follows about a hundred paths."""
     return tuple(
         tuple(name.removesuffix("[x]") + kind for kind in _DATE_TYPES) if name.endswith("[x]") else (name,)
         for name in path.split(".")
@@ -134,10 +134,10 @@ class FhirError(ValueError):
 
 
 def once_each(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
-    """Take the names and values of one JSON object as ``json.loads`` finds them (``object_pairs_hook``).
+    """Build a JSON object from its pairs, as the ``object_pairs_hook`` of ``json.loads``.
 
     Raises:
-        FhirError: a name stands twice. Readers differ in which they take, so two of them would read two consents.
+        FhirError: a key is duplicated. Parsers differ in which value they keep, so they would read different consents.
     """
     found = dict(pairs)
     if len(found) != len(pairs):
@@ -147,18 +147,18 @@ def once_each(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
 
 
 class Element:
-    """One element of a resource, with what has been read of it; ``end`` refuses the rest.
+    """Reads the children of one FHIR element; ``end`` refuses those that were not read.
 
     ``left_out`` collects the paths of what says nothing about who may do what, and is kept nowhere. ``refused``
     collects errors, so that a reader can report all of them at once; without it the first is raised.
     """
 
     def __init__(self, value: Any, path: str, left_out: list[str], refused: list[FhirError] | None = None) -> None:
-        """Read a JSON object that stands at a path.
+        """Read the JSON object at a path.
 
         Raises:
-            FhirError: it is none, or something in it is empty, which FHIR forbids: who has no entry in a list of those
-                who may read is nobody to one system, and everybody to another.
+            FhirError: it is not an object, or has an empty element, which FHIR forbids. An empty list of readers means
+                nobody to one system, and everybody to another.
         """
         if not isinstance(value, dict):
             raise FhirError(INVALID, path, "must be an object")
@@ -236,7 +236,7 @@ class Element:
             del self._values[name]
 
     def leave_out(self, *names: str) -> None:
-        """Take what rules nothing, and note that it was there."""
+        """Take elements that do not affect access, and add their paths to ``left_out``."""
         self.left_out += [f"{self.path}.{name}" for name in names if self._values.pop(name, None) is not None]
 
     def end(self) -> None:
@@ -343,7 +343,7 @@ def parse_span_ms(text: str, path: str) -> tuple[int, int]:
 
 
 def show_seconds(seconds: int, *, is_end: bool) -> str:
-    """Write a second as the day that begins, or with ``is_end`` ends, with it; else as a moment of UTC."""
+    """Format a Unix time as a date if it is a day's first second (with ``is_end``: last), else as a UTC time."""
     moment = datetime.fromtimestamp(seconds, UTC)
     if seconds % _DAY_S == (_DAY_S - 1 if is_end else 0):
         return moment.date().isoformat()
@@ -359,7 +359,7 @@ _NO_TAGS: dict[str, bytes] = {}
 
 @dataclass(frozen=True)
 class Names:
-    """The names of one network, ``urn:caretrace:`` and its chain's id, and what a user says of a file's references.
+    """Maps FHIR references and labels to ledger names and tags. ``system`` is ``urn:caretrace:`` and the chain id.
 
     ``references`` maps what a file calls somebody, ``Practitioner/17`` or ``system|value``, to the ledger's name: a
     DID, ``south``, ``south/physician``, or a typed id. ``tag_of`` gives the tag that a label has on the patient's
@@ -374,7 +374,7 @@ class Names:
         """Return the name on the ledger that a Reference stands for.
 
         Raises:
-            FhirError: nobody has said whom it means.
+            FhirError: the reference is not mapped.
         """
         reference, identifier = element.text("reference"), element.element("identifier")
         element.text("type")
@@ -390,7 +390,7 @@ class Names:
             if reference in self.references:
                 return self.references[reference]
         raise FhirError(
-            "fhir.unknown_reference", element.path, f"nobody has said who {reference or 'this'} is on the ledger"
+            "fhir.unknown_reference", element.path, f"{reference or 'this'} is not mapped to a name on the ledger"
         )
 
     def write_reference(self, name: str, resource_type: str) -> dict[str, Any]:
@@ -449,8 +449,8 @@ def _tag(text: str, path: str) -> bytes:
 
 
 # --- Validation -------------------------------------------------------------------------------------------------------
-# Checks the names and types of elements, required ones, codes, and the format of dates, by which records are filed.
-# Profiles, rules in FHIRPath, and the formats of other texts are not checked.
+# Checks the names and types of elements, required ones, codes, and the format of dates, by which records are
+# classified. Profiles, rules in FHIRPath, and the formats of other texts are not checked.
 
 
 FAULTS_MAX = 50
@@ -555,7 +555,7 @@ def _faults(value: Any, name: str, path: str) -> Iterator[FhirError]:
     if name == "Resource":
         name = str(value.get("resourceType")) if isinstance(value, dict) else ""
         if name not in R4_TYPES:
-            yield FhirError(INVALID, path, f"{name[:64] or 'this'} is no type of resource in FHIR R4")
+            yield FhirError(INVALID, path, f"{name[:64] or 'this'} is not a resource type in FHIR R4")
             return
     defined = definition_of(name)
     if defined is None:
@@ -577,7 +577,7 @@ def _element_faults(value: Mapping[str, Any], defined: _Type, name: str, path: s
             yield FhirError(INVALID, f"{path}.{key[:64]}", f"{name} has no such element in FHIR R4")
             continue
         if found.setdefault(element.group, key.removeprefix("_")) != key.removeprefix("_"):
-            yield FhirError(INVALID, f"{path}.{key}", f"is there beside {found[element.group]}; only one may be")
+            yield FhirError(INVALID, f"{path}.{key}", f"conflicts with {found[element.group]}; only one is allowed")
         if key.startswith("_"):
             continue
         if isinstance(each, list) != element.is_list:
@@ -599,7 +599,7 @@ def _primitive_faults(value: Any, name: str, path: str) -> Iterator[FhirError]:
     if not isinstance(value, types) or (isinstance(value, bool) and name != "boolean"):
         yield FhirError(INVALID, path, f"must be {wanted}")
     elif isinstance(value, str) and name in _DATES and not _LOOKS_LIKE_A_DATE.fullmatch(value):
-        yield FhirError(INVALID, path, f"{value[:40]} is no date; write it as 2026-12-18")
+        yield FhirError(INVALID, path, f"{value[:40]} is not a date; write it as 2026-12-18")
 
 
 def _wrong_code(code: str, codes: frozenset[str]) -> str:
@@ -626,11 +626,11 @@ _ISSUE_TYPES = {
 
 
 FIELD = "http."
-"""How the expression of an issue begins that names an argument, and no element of a resource."""
+"""The prefix of an issue's expression that names a request argument rather than an element."""
 
 
 def operation_outcome(status: int, code: str, title: str, detail: str, field: str = "") -> dict[str, Any]:
-    """Say what an HTTP status and a stable code mean; ``field`` names the argument or the element at fault."""
+    """Build the OperationOutcome for an error; ``field`` names the argument or the element at fault."""
     issue: dict[str, Any] = {
         "severity": "error",
         "code": _ISSUE_TYPES.get(status, "processing" if status < 500 else "exception"),

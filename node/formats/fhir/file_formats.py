@@ -1,6 +1,6 @@
 """Reads one file as a FHIR R4 resource: JSON or XML in any usual encoding, or HL7 CDA. Other files are Binaries.
 
-``node.formats.analysis.contents`` reads what lies in a Binary or an attachment.
+``node.formats.analysis.contents`` reads the content of a Binary or an attachment.
 """
 
 import json
@@ -25,14 +25,14 @@ RESOURCE_BYTES_MAX = 64 << 20
 BEGINNING_BYTES = 132
 """So many bytes tell the format of a file."""
 LOCAL_SYSTEM = "local"
-"""Stands for the system of a patient's number if HL7 version 2 or DICOM names none."""
+"""Stands for the system of an MRN if HL7 version 2 or DICOM names none."""
 GZIP = b"\x1f\x8b"
 
 _BEFORE_TEXT = b"\xef\xbb\xbf\xff\xfe\0 \r\n\t"
 
 
 def may_be_json(beginning: bytes) -> bool:
-    """Say whether a file that begins so may be a FHIR resource in JSON."""
+    """Tell from a file's first bytes whether it may be a FHIR resource in JSON."""
     return beginning.lstrip(_BEFORE_TEXT).startswith(b"{")
 
 
@@ -42,22 +42,22 @@ def is_markup(content: bytes) -> bool:
 
 
 def is_dicom(beginning: bytes) -> bool:
-    """Say whether a file that begins so is a DICOM file."""
+    """Tell from a file's first bytes whether it is DICOM."""
     return beginning[128:BEGINNING_BYTES] == b"DICM"
 
 
 def may_have_text(beginning: bytes) -> bool:
-    """Say whether a file that begins so may have text that can be read."""
+    """Tell from a file's first bytes whether it may have extractable text."""
     return beginning.startswith((PDF, ZIP, OLD_WORD)) or is_text(beginning)
 
 
 def can_be_read(beginning: bytes) -> bool:
-    """Say whether a file that begins so may say how it is to be filed; a picture does not."""
+    """Tell from a file's first bytes whether its content can be classified; a picture's cannot."""
     return is_dicom(beginning) or beginning.startswith(GZIP) or may_have_text(beginning[:64])
 
 
 def as_utf8(data: bytes) -> tuple[bytes, str]:
-    """Return JSON in UTF-8 without a byte order mark, and in words what was guessed.
+    """Return JSON in UTF-8 without a byte order mark, and a warning if the encoding was guessed.
 
     Raises:
         ValueError: it is not text in the encoding that it begins in.
@@ -76,7 +76,7 @@ def parse_resource(content: bytes) -> Any:
     """Parse JSON. Numbers stay text: what is decided here never depends on one.
 
     Raises:
-        FhirError: a name stands twice in an object.
+        FhirError: an object has a duplicate key.
         ValueError: it is not JSON.
         RecursionError: it is nested too deep.
     """
@@ -89,7 +89,7 @@ def resource_in(content: bytes) -> dict[str, Any] | None:
     None if nobody can read it, such as a picture.
 
     Raises:
-        FhirError: it is a resource in which a name stands twice, so that two readers would read two things.
+        FhirError: it is a resource with a duplicate JSON key, which parsers would read differently.
     """
     if not can_be_read(content):
         return None
@@ -99,7 +99,7 @@ def resource_in(content: bytes) -> dict[str, Any] | None:
 
 
 def resource_in_pieces(pieces: Iterable[bytes]) -> dict[str, Any] | None:
-    """Like ``resource_in``, for a file of any size. It takes no more pieces than it needs."""
+    """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs."""
     rest, content = iter(pieces), bytearray()
     for piece in rest:
         content += piece
@@ -511,7 +511,7 @@ class Outline:
         """Return the resource, or ``UNREADABLE``; None if nobody can read the file.
 
         Raises:
-            FhirError: a name stands twice in it, so that two readers would read two things.
+            FhirError: it has a duplicate JSON key, which parsers would read differently.
         """
         content, head = bytes(self._kept), bytes(self._head)
         if b'"resourceType"' not in content:
@@ -526,7 +526,7 @@ def _sample(run: re.Match[bytes]) -> bytes:
 
 
 # --- Other versions of FHIR: DSTU2, STU3 and R5 -----------------------------------------------------------------------
-# Only what decides about the filing of a record is renamed: types, and elements with clinical dates.
+# Only what affects classification is renamed: types, and elements with clinical dates.
 
 
 _R4_TYPE_NAMES = {

@@ -1,4 +1,4 @@
-"""Reads which patient a FHIR R4 resource is about, and compares patients by number, name and birth date."""
+"""Reads which patient a FHIR R4 resource is about, and compares patients by identifier, name and birth date."""
 
 import re
 import unicodedata
@@ -32,12 +32,12 @@ Verdict = Literal["this", "another", "no patient", "unknown"]
 
 @dataclass(frozen=True, slots=True)
 class PatientNames:
-    """What a file calls one patient.
+    """Decides whether a Reference means one patient, by the ids that a file uses for them.
 
     Attributes:
         ids: the id of the Patient resource; two, if systems disagree.
         urls: its ``fullUrl``.
-        identifiers: system and value of each number that a hospital gave the patient.
+        identifiers: system and value of each identifier that a hospital gave the patient.
         entries: the type of each other resource in the file, by its ``fullUrl`` and as ``Type/id``.
     """
 
@@ -126,9 +126,9 @@ def numbers_of(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
 
 
 def shared_numbers(person: dict[str, Any]) -> frozenset[tuple[str, str]]:
-    """Return the numbers of a Patient whose type says that others may have them too, such as a family's policy.
+    """Return the identifiers of a Patient whose type says that others may have them too, such as a family's policy.
 
-    Return none if the Patient has no other number: then its system uses them for patients.
+    Return none if the Patient has no other identifier: then its system uses them for patients.
     """
     listed = [each for each in values_at(person, "identifier") if isinstance(each, dict)]
     shared = numbers_of({"identifier": [each for each in listed if _is_shared(each)]})
@@ -142,7 +142,7 @@ def _is_shared(identifier: dict[str, Any]) -> bool:
 
 
 def is_placeholder(number: str) -> bool:
-    """Tell whether a ``system|value`` only says that the number is not known, such as 999-99-9999 or UNKNOWN."""
+    """Tell whether a ``system|value`` only says that the identifier is not known, such as 999-99-9999 or UNKNOWN."""
     system, _, value = number.rpartition("|")
     plain = re.sub(r"[\W_]", "", value.casefold())
     is_invented = system in _SOCIAL_SECURITY and plain in ("123456789", "987654321", "000000001")
@@ -194,7 +194,7 @@ def same_people(patients: Sequence[tuple[dict[str, Any], Collection[str]]]) -> l
 
 
 def contained_in(resource: dict[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return the resources that lie in a resource, by the id that its references use."""
+    """Return a resource's contained resources by id."""
     return {str(each.get("id")): each for each in values_at(resource, "contained") if isinstance(each, dict)}
 
 
@@ -231,7 +231,7 @@ def references_of(resource: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def numbers_named(resource: dict[str, Any]) -> tuple[str, ...]:
-    """Return by which numbers a resource names its patient, each as ``system|value``; an id has no system.
+    """Return by which identifiers a resource names its patient, each as ``system|value``; an id has no system.
 
     A Patient names itself. A Bundle names the patients of its entries, and those that its entries name.
     """
@@ -271,7 +271,7 @@ def patients_in(resource: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 
 def patient_numbers(resource: dict[str, Any]) -> Iterator[frozenset[tuple[str, str]]]:
-    """Yield the numbers of each patient that a resource names by them alone, or by a Patient that lies in it."""
+    """Yield the identifiers of each patient that a resource names by identifier alone, or as a contained Patient."""
     contained = contained_in(resource)
     for _, reference in references_of(resource):
         text = reference.get("reference") if isinstance(reference, dict) else ""
@@ -290,7 +290,7 @@ def said(reference: Any) -> str:
     return str(reference.get("reference") or number or reference.get("display") or "an empty reference")
 
 
-# --- Noticing another person under a known number ---------------------------------------------------------------------
+# --- Noticing another person under a known MRN ------------------------------------------------------------------------
 
 
 KEPT_MAX = 16
@@ -309,7 +309,7 @@ _NO_NAMES = frozenset({"dr", "prof", "med", "mr", "mrs", "ms", "miss", "herr", "
 
 
 class Name(msgspec.Struct, frozen=True):
-    """The words of a name. ``given`` is empty if the name is only a text, which does not say what its words are."""
+    """The tokens of a name. ``given`` is empty if the name is unstructured text."""
 
     given: frozenset[str]
     words: frozenset[str]
@@ -394,7 +394,7 @@ def _words(name: dict[str, Any], element: str) -> list[str]:
 
 
 def plain_words(text: str) -> list[str]:
-    """Return the words of a name in lower case, without accents, initials, titles and placeholders."""
+    """Return the tokens of a name in lower case, without accents, initials, titles and placeholders."""
     letters = "".join(each for each in unicodedata.normalize("NFKD", text.casefold()) if not _is_accent(each))
     words = [word for word in _WORD.findall(letters.translate(_PLAIN)) if word not in _NO_NAMES]
     return [_DOUBLED.sub("", word) for word in words if len(word) > 1 or not word.isascii()][:KEPT_MAX]
@@ -462,7 +462,7 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
 
     @property
     def family_words(self) -> set[str]:
-        """The plain words of all family names. A particle such as "von" counts only together with the rest."""
+        """The normalised tokens of all family names. A particle such as "von" counts only together with the rest."""
         names = [plain_words(each) for each in (self.family or self.given, *self.former)]
         return {word for words in names for word in ("".join(words), *{*words} - _PARTICLES) if word}
 
@@ -617,7 +617,7 @@ def _is_within(one: str, other: str, errors: int) -> bool:
 
 
 def is_of_state(number: str) -> bool:
-    """Tell whether a state has issued a ``system|value``, as it does a social security number."""
+    """Tell whether a government has issued a ``system|value``, as it does a social security number."""
     return number.startswith(_OF_STATES)
 
 

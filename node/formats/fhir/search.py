@@ -1,7 +1,7 @@
 """The parameters of FHIR R4 searches for consents, trails and records: declares them, reads them, and compares dates.
 
-``SEARCHED`` lists those of a node's own FHIR routes (``node.servers.api.fhir``), and ``capabilities`` publishes that
-list as the node's CapabilityStatement. The gateway has its own list and statement in
+``SEARCHED`` lists those of a node's own FHIR routes (``node.servers.api.fhir``), and ``capability_statement`` publishes
+that list as the node's CapabilityStatement. The gateway has its own list and statement in
 ``node.servers.gateway.capabilities``, which takes the parameters for records from ``TOKENS`` and ``DATES``.
 """
 
@@ -19,17 +19,17 @@ from node.formats.fhir.elements import URI_SYSTEM, FhirError, parse_span_ms, val
 SEARCHED = {"AuditEvent": ("patient", "agent", "date", "_id"), "Consent": ("patient", "status")}
 """Which resources are searched, and by what."""
 ORDERS = {"AuditEvent": ("date", "-date")}
-"""By what an answer can be sorted (``_sort``); with a minus the newest come first."""
+"""By what a result can be sorted (``_sort``); with a minus the newest come first."""
 PAGE = "page"
 """The server's own parameter: where the next page begins."""
 _PARAMETER_TYPES = {"patient": "reference", "agent": "reference", "date": "date", "status": "token", "_id": "token"}
 _BY_IDENTIFIER = ("{}:identifier", "{}.identifier")
-# They change how an answer looks, not what it holds.
+# They change how a response looks, not what it holds.
 _FORM = frozenset({"_count", "_format", "_pretty", "_sort", PAGE})
 
 
 def spelt(name: str) -> str:
-    """Return a search's parameter as it is written: nobody has a resource here, only an identifier."""
+    """Return a search parameter's full name. References use ``:identifier``, since people have no resources here."""
     return _BY_IDENTIFIER[0].format(name) if _PARAMETER_TYPES[name] == "reference" else name
 
 
@@ -58,7 +58,7 @@ def check_filters(kind: str, names: Iterable[str]) -> None:
 
 
 def read_order(kind: str, query: Mapping[str, str]) -> str:
-    """Return how a search wants its answer sorted; empty for the server's own order.
+    """Return a search's sort order; empty for the server's own order.
 
     Raises:
         FhirError: it cannot be sorted so.
@@ -80,7 +80,7 @@ def read_person(query: Mapping[str, str], role: str) -> str | None:
 
 
 def read_period_ms(dates: Sequence[str]) -> tuple[int, int | None]:
-    """Return the first and the last millisecond since 1970 that every ``date=`` of a search lets in; None is no end.
+    """Return the first and the last millisecond since 1970 that every ``date=`` of a search allows; None is no end.
 
     Raises:
         FhirError: no such time, or compared otherwise than R4 compares moments.
@@ -114,7 +114,7 @@ def capabilities(network: str, version: str, time: str) -> dict[str, Any]:
         }
         for kind, names in SEARCHED.items()
     ]
-    security = "On the node's socket its operator asks; over the network people do, who sign each request (RFC 9421)."
+    security = "The operator uses the node's socket. Over the network, users sign each request (RFC 9421)."
     return {
         "resourceType": "CapabilityStatement",
         "status": "active",
@@ -130,7 +130,7 @@ def capabilities(network: str, version: str, time: str) -> dict[str, Any]:
 
 # --- Records ----------------------------------------------------------------------------------------------------------
 # The custodian uses this part to put a patient's records in order, and the reader's gateway to check what it has
-# opened.
+# decrypted.
 
 
 ADDED = "_lastUpdated"
@@ -232,7 +232,7 @@ DATES: dict[str, dict[str, str]] = {
 }
 """The element of each parameter that has dates."""
 FILED_BY = {"MedicationRequest": "authoredon", "Observation": "date"}
-"""The parameters whose dates lie within the days under which a record is filed."""
+"""The parameters whose dates lie within a record's date range on the ledger."""
 
 CATEGORY_OF = {
     "AllergyIntolerance": ("allergy",),
@@ -309,7 +309,7 @@ class Timing:
 
     @property
     def uses_days(self) -> bool:
-        """Whether the days under which a record is filed help to find it."""
+        """Whether a record's date range on the ledger helps to find it."""
         return self._filed_by in (self.sorted_by, *(name for name, _ in self._wanted))
 
     def matches(self, dates: Dates) -> bool:
@@ -326,7 +326,7 @@ class Timing:
         return min((-each if self._is_descending else each for each in starts), default=NEVER_MS)
 
     def earliest_position(self, added_ms: int, filed: Span) -> int | None:
-        """Return the lowest position that an unopened record can have; None if it cannot match."""
+        """Return the lowest position that a still encrypted record can have; None if it cannot match."""
         known = {ADDED: (added_ms, added_ms), self._filed_by: filed}
         for name, alternatives in self._wanted:
             if name in known and not any(each.may_hold(known[name]) for each in alternatives):

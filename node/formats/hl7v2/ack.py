@@ -12,7 +12,7 @@ _MSA_TEXT_MAX, _USER_TEXT_MAX = 80, 250
 
 
 class Rejection(NamedTuple):
-    """Why a message was not carried out. With ``is_passing``, the sender should send it again."""
+    """Why a message was not processed. ``is_passing``: the error is transient, so the sender should retry."""
 
     code: str
     words: str

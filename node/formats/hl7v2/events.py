@@ -21,7 +21,7 @@ SEGMENTS_BYTES_MAX = 64 << 10
 
 
 class Identifier(NamedTuple):
-    """A number in PID-3 or MRG-1: its value, all names of its assigning authority, and its type."""
+    """An identifier in PID-3 or MRG-1: its value, all names of its assigning authority, and its type."""
 
     value: str
     authorities: frozenset[str]
@@ -29,7 +29,7 @@ class Identifier(NamedTuple):
 
 
 class Subject(NamedTuple):
-    """The patient of one PID segment, and the numbers that a merge takes away.
+    """The patient of one PID segment, and the identifiers that a merge retires (MRG-1).
 
     ``protections`` are the restrictions of access that the message sets or ends, such as ``PD1-12`` or ``ARV LOC``.
     """
@@ -65,7 +65,7 @@ class Notice:
 
 
 def read_notice(message: bytes) -> Notice:
-    """Read a message.
+    """Parse the event, the patients and the visit of a message.
 
     Raises:
         ValueError: it is damaged.
@@ -75,13 +75,13 @@ def read_notice(message: bytes) -> Notice:
 
     header = header_of(message)
     if len(header) < 9:
-        raise ValueError("it does not begin with a whole MSH segment")
+        raise ValueError("the message does not begin with a whole MSH segment")
     lines = [each for line in _LINE.finditer(message) if (each := line[0].lstrip())[:3] in _SEGMENTS]
     lines = [each for each in lines if each.rstrip() not in (b"PD1", b"PV2")]
     if sum(map(len, lines)) > SEGMENTS_BYTES_MAX:
         raise ValueError(f"its segments about patients have more than {SEGMENTS_BYTES_MAX} bytes")
     if sum(each.startswith(b"MSH") for each in lines) > 1:
-        raise ValueError("it is a batch; send each message in a frame of its own")
+        raise ValueError("the frame holds a batch; send each message in a frame of its own")
     if not all(each[3:4] == lines[0][3:4] for each in lines):
         raise ValueError("a segment has no fields, or another separator than MSH")
     first, *others = _text_of(b"\r".join(lines), header[17] if len(header) > 17 else "").split("\r")

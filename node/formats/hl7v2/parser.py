@@ -1,6 +1,6 @@
 """Reads messages of HL7 version 2 as resources: patient, date, confidentiality, codes, text and documents.
 
-The resources only say how a message is filed. They do not translate its clinical content, and are never shown.
+The resources only serve to classify a message. They do not translate its clinical content, and are never shown.
 """
 
 import re
@@ -69,7 +69,7 @@ def resources_in_hl7(text: str) -> list[Json]:
 
 @contextmanager
 def header_errors() -> Iterator[None]:
-    """Raise a ValueError if a ``Message`` cannot be read."""
+    """Raise a ValueError if an ``Hl7Message`` cannot be read."""
     try:
         yield
     except (hl7.ParseException, AssertionError, IndexError):
@@ -77,7 +77,7 @@ def header_errors() -> Iterator[None]:
 
 
 class Message:
-    """One message."""
+    """One parsed HL7 v2 message."""
 
     def __init__(self, text: str) -> None:
         self._segments = defaultdict[str, list[hl7.Segment]](list)
