@@ -24,7 +24,8 @@ from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
 from cli.command import read_input, user
-from node.config import Home, multiaddr, parse_config
+from node.config import multiaddr, parse_config
+from node.home import Home
 
 USUAL_PORT = 4101
 YEARS = click.IntRange(0, 200)

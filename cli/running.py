@@ -25,11 +25,8 @@ from cli.home import (
     start_holding,
 )
 from cli.passphrases import Passphrases
-from node.config import (
-    Config,
-    Home,
-    load_config,
-)
+from node.config import Config
+from node.home import Home, load_config
 
 if TYPE_CHECKING:
     import subprocess

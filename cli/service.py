@@ -14,7 +14,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.locator import path_from, pid_holding
 from cli.home import end_holder, start_holding
 from cli.session import home_of
-from node.config import Home
+from node.home import Home
 
 NODE, GATEWAY = "caretrace", "caretrace-gateway"
 _STOP_S = 30.0

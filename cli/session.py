@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from caretrace.client.locator import Locator, path_from, usual_home
 from caretrace.client.session import Session
-from node.config import Home, load_config
+from node.home import Home, load_config
 
 
 def home_of(option: Path | None) -> Home:

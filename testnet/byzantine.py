@@ -14,7 +14,7 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
 from consensus.votes import Vote
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.ledger.contracts.members import genesis_state
 from node.ledger.network.host import Network
 from node.ledger.network.peers import Peer

@@ -26,7 +26,7 @@ from caretrace.protocol.genesis import Genesis, load_file
 from cli.home import end_holder, home_option, running_pid, start_holding
 from cli.options import FOLDER
 from cli.running import start_in_background
-from node.config import Home
+from node.home import Home
 
 # --- Nodes ------------------------------------------------------------------------------------------------------------
 

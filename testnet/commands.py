@@ -39,7 +39,8 @@ from cli.layout import briefly, table
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
 from cli.summary import Mark, counted
-from node.config import Home, multiaddr
+from node.config import multiaddr
+from node.home import Home
 from testnet.cluster import (
     GATEWAYS,
     HOST,

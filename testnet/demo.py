@@ -24,7 +24,7 @@ from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import decode_transaction
 from caretrace.protocol.versions import RELEASED
 from cli.command import Answer, Verb
-from cli.commands.record.record_import import BundleError, PatientBundle, Resource, read_folder
+from cli.commands.record.bundle_reader import BundleError, PatientBundle, Resource, read_folder
 from cli.layout import VERBOSE, short
 from node.formats.analysis.identity_keys import with_records
 from testnet.cluster import Cluster, kill_node, taking_down_when_ended

@@ -24,7 +24,8 @@ from cli.progress import Progress
 from cli.session import home_of
 from cli.summary import Mark, counted, size
 from cli.times import AGO
-from node.config import BucketSettings, Config, ConfigError, Home, load_config
+from node.config import BucketSettings, Config, ConfigError
+from node.home import Home, load_config
 from node.hospital.backup import mirror
 from node.hospital.backup.backups import CreatedBackup, open_records
 from node.hospital.backup.backups import create as create_set

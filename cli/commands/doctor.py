@@ -37,17 +37,8 @@ from cli.options import reading
 from cli.running import check_membership, last_ending
 from cli.session import home_of_node
 from cli.summary import Mark, counted
-from node.config import (
-    ENVIRONMENT_PREFIX,
-    BucketSettings,
-    Config,
-    ConfigError,
-    Home,
-    LogSource,
-    certificate_of,
-    load_config,
-    parse_multiaddr,
-)
+from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, LogSource, parse_multiaddr
+from node.home import Home, certificate_of, load_config
 from node.hospital.access_log.entries import GAP_CAUSES, Sources, SourceState
 from node.hospital.access_log.ingest import SOURCES
 from node.hospital.mail.messages import MailError, MailServer

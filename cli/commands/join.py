@@ -38,7 +38,7 @@ from cli.running import run_node
 from cli.session import home_of
 from cli.settings_file import with_settings
 from cli.summary import Summary
-from node.config import Home, load_config
+from node.home import Home, load_config
 
 
 @click.command(

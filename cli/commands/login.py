@@ -15,7 +15,7 @@ from cli.layout import Verdict, facts, printable, table
 from cli.options import reading
 from cli.session import home_of_node
 from cli.summary import Mark
-from node.config import load_config
+from node.home import load_config
 
 _PAGE = "see docs/operating/logins.md"
 _LINE_MAX = 1 << 16

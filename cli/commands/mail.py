@@ -18,7 +18,7 @@ from cli.command import Answer, Noun
 from cli.layout import facts, printable
 from cli.options import reading, signing
 from cli.session import home_of_node
-from node.config import load_config
+from node.home import load_config
 from node.hospital.mail.messages import MailError, MailServer, Message, MessageRefusedError, parse_address, single_text
 
 _PAGE = "see docs/operating/mail.md"

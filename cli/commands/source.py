@@ -46,7 +46,8 @@ from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import Mark, Summary, counted
-from node.config import SOURCE_SEARCHES, Config, Home, load_config
+from node.config import SOURCE_SEARCHES, Config
+from node.home import Home, load_config
 from node.hospital.ehr.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
 from node.hospital.ehr.checks import check_emergency, check_file
 from node.hospital.ehr.ehr import Ehr, EhrError

@@ -16,9 +16,7 @@ from cli.options import FILE, FOLDER, passphrase
 from cli.passphrases import Passphrases
 from cli.running import run_node
 from cli.session import home_of
-from node.config import (
-    Home,
-)
+from node.home import Home
 
 
 @click.command(

@@ -24,7 +24,7 @@ from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.command import Answer, Verb, show, wants_json
 from cli.options import reading
 from cli.session import home_of_node
-from node.config import Home
+from node.home import Home
 
 # --- caretrace web ----------------------------------------------------------------------------------------------------
 

@@ -36,7 +36,8 @@ from cli.passphrases import Passphrases
 from cli.questions import ask_until_valid, say
 from cli.service import Background, Service, home_and_service
 from cli.session import CommandLocator
-from node.config import Config, Home, is_multiaddr, load_config, multiaddr, parse_multiaddr
+from node.config import Config, is_multiaddr, multiaddr, parse_multiaddr
+from node.home import Home, load_config
 
 _READY_S, _LOOK_S, _ANSWER_S = 180.0, 0.25, 30.0
 _ORGANISATION_OPTION = "--organisation-passphrase-file"

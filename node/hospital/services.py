@@ -19,7 +19,8 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import decode_transaction
 from node.config import LogSource
-from node.hospital.access_log.checkpoints import OwnLog, PatientLogs
+from node.hospital.access_log.checkpoints import OwnLog
+from node.hospital.access_log.patient_queries import PatientLogs
 from node.hospital.ehr.gaps import Gaps
 from node.hospital.ehr.wiring import Source
 from node.hospital.mail.mailer import Mailer
@@ -27,18 +28,22 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.older_programs import OlderPrograms
 from node.hospital.messages.wiring import Messages
+from node.hospital.people.emergency_links import LinkedFiles
 from node.hospital.people.key_backups import KeyBoxes
 from node.hospital.people.patient_erasure import Forgetting
-from node.hospital.people.patient_index import LinkedFiles, PatientNumbers, PatientSearch
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.staff import Staff
 from node.hospital.people.unclaimed import Registrar
-from node.hospital.records.access import Gatekeeper, Reader, WaitingRecords
+from node.hospital.records.access import Gatekeeper
 from node.hospital.records.classification import MisfiledRecords
 from node.hospital.records.copies import Copies
-from node.hospital.records.filing import FilingParts, PatientTurns
-from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.delayed_release import WaitingRecords
+from node.hospital.records.fact_store import KnownRecords
+from node.hospital.records.fetcher import Reader
 from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.records.held_records import Findings, HeldRecords, RecordLinks
+from node.hospital.records.ingest_request import FilingParts, PatientTurns
 from node.hospital.records.labels import Labels
 from node.hospital.records.record_search import Catalogue, Listings
 from node.hospital.records.release_policy import Clearance

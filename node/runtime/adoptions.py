@@ -20,7 +20,7 @@ from caretrace.keys.did import is_did
 from caretrace.keys.keyfile import public_key
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.receipt import verify_receipt
-from node.config import Home
+from node.home import Home
 from node.hospital.access_log.checkpoints import OwnLog
 from node.hospital.access_log.entries import Seal, verify_seal
 from node.hospital.access_log.login_journal import opened_line, seal_journals
@@ -30,16 +30,18 @@ from node.hospital.mail.mailer import MailStore
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Follower
 from node.hospital.messages.store import forget_in
+from node.hospital.people.demographics_store import PatientNames
 from node.hospital.people.key_backups import KeyBoxStore
 from node.hospital.people.linked_charts import adopt_relations
 from node.hospital.people.patient_erasure import PatientData
-from node.hospital.people.patient_index import PatientNames, PatientNumbers, SearchNotes
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.people.search_log import SearchNotes
 from node.hospital.people.staff import StaffError
 from node.hospital.people.unclaimed import adopt_desk_notes
-from node.hospital.records.access import adopt_release
 from node.hospital.records.classification import DeniedTopics
+from node.hospital.records.delayed_release import adopt_release
 from node.hospital.records.held_records import load_links
-from node.hospital.records.labels import CHAIN_LENGTH_MAX
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.misfiled import link_by_facts
 from node.hospital.records.registrations import current_id, owed_in
 from node.hospital.records.search_index import request_indexing

@@ -18,7 +18,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import FORM
-from node.config import Home
+from node.home import Home
 from node.hospital.backup.sets import BackupNote, read_note
 from node.hospital.member.older_programs import COUNTED_DAYS, COUNTED_SINCE, OlderPrograms
 from node.hospital.member.threads import in_thread

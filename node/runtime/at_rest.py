@@ -9,7 +9,7 @@ from pathlib import Path
 import trio
 from typing_extensions import override
 
-from node.config import Home
+from node.home import Home
 from node.hospital.access_log.checkpoints import OwnLog
 from node.hospital.access_log.login_journal import seal_journals, unseal_journals
 from node.hospital.mail.mailer import MailStore

@@ -15,12 +15,12 @@ from typing import TypeVar
 
 import trio
 
-from node.config import Home
+from node.home import Home
 from node.hospital.access_log.databases import month_of
 from node.hospital.access_log.login_journal import is_intact
 from node.hospital.member.threads import in_thread
 from node.hospital.people.key_backups import KeyBoxStore
-from node.hospital.people.patient_index import SearchNotes
+from node.hospital.people.search_log import SearchNotes
 from node.hospital.supply_chain.lost_goods import LostGoods
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.inventory import Inventory, Loss, restore_advice

@@ -18,7 +18,7 @@ from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.transaction import Transaction
-from node.config import Home
+from node.home import Home
 from node.ledger.contracts.members import genesis_state
 from node.ledger.contracts.protocol import scheduled_upgrade
 from node.ledger.execution.transition import Execution, execute_block, trail_of

@@ -15,7 +15,8 @@ from urllib.parse import parse_qsl, urlsplit
 import trio
 from msgspec.structs import replace
 
-from node.config import Config, ConfigError, GatewaySettings, Home
+from node.config import Config, ConfigError, GatewaySettings
+from node.home import Home
 from node.hospital.sso.openid_client import BACK, SIGNED_OUT, TEST_STATE, Attempt, OpenIdClient, Tokens
 from node.hospital.sso.presets import PRESETS, pages_settings, people_rules
 from node.hospital.sso.provider import (

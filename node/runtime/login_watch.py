@@ -14,7 +14,8 @@ import trio
 
 from caretrace.keys.certificates import CertificateError, first_end_s, read_certificates
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import BucketSettings, Config, Home
+from node.config import BucketSettings, Config
+from node.home import Home
 from node.hospital.sso.schemas import REPORT_EVERY_S, GatewayReport
 from node.ledger.views.rendering import show_time_ms
 

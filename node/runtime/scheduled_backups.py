@@ -13,7 +13,8 @@ from pathlib import Path
 
 import trio
 
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.hospital.backup.sets import read_note, write_note
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import VaultError

@@ -15,7 +15,8 @@ import msgspec
 from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import PrivateFileError, read_private
-from node.config import BucketSettings, Config, ConfigError, Home, load_config
+from node.config import BucketSettings, Config, ConfigError
+from node.home import Home, load_config
 from node.hospital.member.custodian import Custodian
 from node.hospital.records.registrations import OWED
 from node.hospital.vault.errors import VaultError, VaultUnreachableError

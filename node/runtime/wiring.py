@@ -21,11 +21,13 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.invite import Invite
 from caretrace.protocol.transaction import Transaction
 from caretrace.protocol.versions import NEWEST, RELEASED
-from node.config import Config, Home
-from node.hospital.access_log.checkpoints import NamePolicy, OwnLog, PatientLogs, Sealer
+from node.config import Config
+from node.home import Home
+from node.hospital.access_log.checkpoints import OwnLog, Sealer
 from node.hospital.access_log.days import zone_name, zone_of
 from node.hospital.access_log.expiry import LogExpiry
 from node.hospital.access_log.notices import FileNotices
+from node.hospital.access_log.patient_queries import NamePolicy, PatientLogs
 from node.hospital.backup.sets import restored_file
 from node.hospital.ehr.gaps import Gaps
 from node.hospital.ehr.wiring import Source
@@ -36,32 +38,32 @@ from node.hospital.member.custodian import Custodian, PeerUnreachableError
 from node.hospital.member.peer_service import handlers_of
 from node.hospital.member.workers import CommittedBlock, Follower
 from node.hospital.messages.wiring import Messages
+from node.hospital.people.demographics_store import PatientNames
+from node.hospital.people.emergency_links import LinkedFiles
 from node.hospital.people.key_backups import KeyBoxes, KeyBoxStore
 from node.hospital.people.linked_charts import OtherFiles
 from node.hospital.people.links import LinkNotices
 from node.hospital.people.patient_erasure import Forgetting, PatientData
-from node.hospital.people.patient_index import (
-    LinkedFiles,
-    PatientNames,
-    PatientNumbers,
-    PatientSearch,
-    SearchNotes,
-)
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.possible_matches import Namesakes
 from node.hospital.people.protections import Protections
+from node.hospital.people.search_log import SearchNotes
 from node.hospital.people.staff import Staff
 from node.hospital.people.unclaimed import Registrar
-from node.hospital.records.access import Gatekeeper, Reader
+from node.hospital.records.access import Gatekeeper
 from node.hospital.records.chart_holds import Closures
 from node.hospital.records.classification import MisfiledRecords
 from node.hospital.records.copies import Copies
 from node.hospital.records.erasure import Erasures, Retention
-from node.hospital.records.filing import FilingParts, PatientTurns
-from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.fact_store import KnownRecords
+from node.hospital.records.fetcher import Reader
 from node.hospital.records.guardian_limits import GuardianLimits
 from node.hospital.records.held_records import HeldRecords, RecordLinks
+from node.hospital.records.ingest_request import FilingParts, PatientTurns
 from node.hospital.records.inspection import Inspection
-from node.hospital.records.labels import LabelKeys, Labels
+from node.hospital.records.label_keys import LabelKeys
+from node.hospital.records.labels import Labels
 from node.hospital.records.new_ids import copy_to_new_ids
 from node.hospital.records.patient_transfers import Newcomers
 from node.hospital.records.record_search import Catalogue, Listings

@@ -25,7 +25,7 @@ from caretrace.keys.keyfile import KeyFileMissingError
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.commands.web import Exchange, Relay, RelayRequest, relayed_answers
-from node.config import Home
+from node.home import Home
 from testnet.cluster import HOST, ClusterError, NodePlace, load_cluster
 from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, VISITOR, Character
 from testnet.tour.process import TOUR_PORTS, address_file

@@ -15,7 +15,7 @@ from caretrace.answers.members import ProposalPage
 from caretrace.client.http import Json, part_of
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.gs1 import check_digit
-from node.config import Home, load_config
+from node.home import Home, load_config
 from testnet.cluster import NodePlace
 from testnet.people import NUMBER_SYSTEM, is_registered, wallet_of
 from testnet.tour import chart, ward_log

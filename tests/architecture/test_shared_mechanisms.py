@@ -30,7 +30,7 @@ BELOW_THE_FEATURES = (
             {
                 "node/servers/gateway/atna.py",
                 "node/runtime/process.py",
-                "node/runtime/status.py",
+                "node/runtime/alerts.py",
                 "node/runtime/supervision.py",
             },
             id="a loop that polls: use a Follower",

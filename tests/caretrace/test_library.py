@@ -324,7 +324,7 @@ def test_errors_name_arguments_and_no_options(cast: Cast) -> None:
     mistakes = {
         "purpose=, case= and access=": lambda: cast.ben.records.read(cast.record),
         "purpose= and case=": lambda: cast.ben.records.read_many([cast.record]),
-        "until= lies before start=": lambda: cast.pia.consents.grant(
+        "until= is before start=": lambda: cast.pia.consents.grant(
             to="ben", purposes="TREAT", start=2 * day, until=day
         ),
         "with_names=": lambda: cast.pia.consents.grant(to="ben", purposes="TREAT", with_names=True),

@@ -45,7 +45,7 @@ def newest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
 @pytest.fixture
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let ``--timeout`` bound what never comes, and none of the answers that a busy node gives before."""
-    monkeypatch.setattr(locator, "Node", lambda name, socket, _, find: Node(name, socket, PATIENCE_S, find))
+    monkeypatch.setattr(locator, "NodeClient", lambda name, socket, _, find: Node(name, socket, PATIENCE_S, find))
 
 
 def enrol(network: Operated) -> None:

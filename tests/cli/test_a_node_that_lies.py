@@ -193,7 +193,7 @@ def test_a_registration_that_is_not_the_records_is_not_believed(shared: Operated
     arguments = ("record", "get", first["record"], "--as", "ben", "--purpose", "TREAT", *out)
     refused = told_by(shared, lie, *arguments, exit_code=6, honest="south")
 
-    assert "another registration" in refused["message"]
+    assert "does not register" in refused["message"]
 
 
 def test_what_is_not_committed_in_time_is_named_and_may_still_land(network: Operated, unhurried: None) -> None:

@@ -80,7 +80,7 @@ def test_the_words_open_to_the_patient_and_to_the_members_that_were_told_and_to_
     assert by_patient["words"] == "found unconscious"
     assert by_members == ["found unconscious"] * 2
     assert (by_ben["words"], by_ben["words_sealed"]) == (None, 3)
-    assert "do not open" in network.run("access", "show", case, "--as", "ben", "--node", "south").stderr
+    assert "cannot decrypt" in network.run("access", "show", case, "--as", "ben", "--node", "south").stderr
     assert "found unconscious" not in json.dumps(network.ask("ledger", "tx", by_ben["transaction"], "--node", "north"))
 
 

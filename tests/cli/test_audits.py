@@ -225,7 +225,7 @@ def test_a_duration_counts_back(told: Operated) -> None:
 def test_a_period_that_ends_before_it_begins_is_no_quiet_one(told: Operated) -> None:
     reversed_period = ("audit", "network", "--from", "1d", "--until", "2d", "--node", "south")
 
-    assert "--until lies before --from" in told.refusal(*reversed_period, exit_code=2)["message"]
+    assert "--until is before --from" in told.refusal(*reversed_period, exit_code=2)["message"]
 
 
 def test_all_kinds_can_be_left_out_but_emergencies(network: Operated) -> None:

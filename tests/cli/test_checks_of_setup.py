@@ -11,7 +11,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.protocol.versions import FOUNDING
-from node.config import Home, parse_config
+from node.config import parse_config
+from node.home import Home
 from node.hospital.access_log.formats import KINDS, read_fields
 from node.hospital.sso.provider import ProviderError, fetch
 from node.runtime.login_checks import check_gateway

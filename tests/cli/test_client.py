@@ -109,7 +109,7 @@ def test_an_upload_is_sent_again_in_full_when_a_busy_node_says_so(
         assert node_at(tmp_path / "s").upload("/v1/records", content, 5, Json) == {}
 
     assert (bodies, slept) == ([b"sent!"] * 4, [3, 3, 3])
-    assert caplog.messages == ["north is busy. Waiting until it takes more"]
+    assert caplog.messages == ["north is busy. Waiting until it accepts more requests"]
 
 
 @pytest.mark.parametrize(("wait", "pauses"), [("100", [100] * 3), ("0", [1] * 300), ("999", []), ("soon", [])])
@@ -156,7 +156,7 @@ def test_what_is_no_node_of_ours_is_said_to_be_none(tmp_path: Path, behaviour: B
 
 
 def test_an_answer_without_end_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http, "ANSWER_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(http, "RESPONSE_BYTES_MAX", 1 << 20)
 
     def behave(connection: socket.socket) -> None:
         read_head(connection)

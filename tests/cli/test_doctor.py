@@ -17,7 +17,7 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
 from consensus.replica import LOG_LOST
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.hospital.backup.sets import read_note
 from node.hospital.vault.mounts import MARKER, mounts_of
 from node.ledger.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, Proposals
@@ -224,7 +224,7 @@ def test_a_node_whose_keys_were_just_replaced_is_only_to_be_restarted(
     ("why", "advised"),
     [
         (
-            "it votes no more in epoch 0: a recovery that ends it lies in its home",
+            "it is non-voting in epoch 0: a recovery that ends it lies in its home",
             ["members recover apply", "members rekey --key north-organisation.key"],
         ),
         (
@@ -249,7 +249,7 @@ def test_a_node_that_still_uses_its_replaced_keys_is_to_be_restarted(
 ) -> None:
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     replaced = (
-        "its node key is not the one that the ledger states: it follows and has no vote, but 4 of 4 members refuse "
+        "its node key is not the one that the ledger states, so it is non-voting, but 4 of 4 members refuse "
     )
 
     found = findings_if(folder, {"name": "north", "why_not": [replaced]})
@@ -276,7 +276,7 @@ def test_members_behind_a_firewall_are_waited_for_together(folder: Path, monkeyp
             together.wait()
         return False
 
-    monkeypatch.setattr(cli.commands.doctor, "dials", dials)
+    monkeypatch.setattr(cli.commands.doctor, "is_port_open", dials)
 
     found = {each.subject: each.state for each in cli.commands.doctor.examine(Home(folder / "north"), dict)}
 
@@ -306,7 +306,7 @@ def test_each_member_with_whom_no_record_can_be_exchanged_is_named(
 
     found = {each.subject: (each.state, each.detail) for each in findings}
     assert found["east"] == ("good", "connected")
-    assert found["south"] == ("good", "connected through east, because the direct way fails: no answer")
+    assert found["south"] == ("good", "connected through east, because the direct connection fails: no answer")
     assert found["newcomer"] == ("doubtful", "no record can be exchanged with it: connection refused")
 
 

@@ -16,7 +16,7 @@ from tests.support.recoveries import new_keys, recovery
 from tests.support.small_ledger import Actor
 from tests.support.statuses import status_with
 
-ONLY_FOLLOWS = "it votes no more and only follows: the vote log was lost"
+ONLY_FOLLOWS = "it is non-voting and only follows: the vote log was lost"
 
 
 def test_a_draft_counts_no_vote_of_a_node_that_only_follows(shared: Operated) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import cli.commands.access.emergency
-from node.hospital.people.patient_index import LinkedFiles
+from node.hospital.people.emergency_links import LinkedFiles
 from tests.support.operated_nodes import Operated
 
 OPENING = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--as", "ben", "--node", "south")
@@ -44,7 +44,7 @@ def test_an_emergency_opens_although_the_patients_hospital_does_not_say_whether_
     async def silent(*_: Any) -> bytes:
         return b""
 
-    monkeypatch.setattr("node.hospital.people.patient_index.LinkedFiles.on_request", silent)
+    monkeypatch.setattr("node.hospital.people.emergency_links.LinkedChartFinder.on_request", silent)
 
     opened = network.ask(*OPENING, *WORDS)
 

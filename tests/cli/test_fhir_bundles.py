@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from caretrace.protocol.codes import CATEGORIES, SENSITIVITIES
-from cli.commands.record.record_import import BundleError, Resource, read_file, read_folder
+from cli.commands.record.bundle_reader import BundleError, Resource, read_file, read_folder
 from tests.support.source_tree import ROOT
 
 PATIENT = {"resourceType": "Patient", "name": [{"given": ["Pia", "Maria"], "family": "Nord"}]}

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.record.record_import import BundleError, read_file
+from cli.commands.record.bundle_reader import BundleError, read_file
 from node.formats.analysis.identity_keys import facts_of
 from node.formats.fhir.file_formats import resource_in_xml
 

@@ -69,6 +69,6 @@ def test_exports_lists_and_the_library_name_what_the_ehr_has_refused(network, eh
     network.ask("source", "pull", "171", *NORTH, exit_code=1)
     said = network.run("record", "list", "--patient", "olga", "--node", "south").stderr
     assert "The list is incomplete: north has records (Condition)" in said
-    assert "north copies this file from its EHR, as of 20" in said
+    assert "north copies this chart from its EHR, as of 20" in said
     listed = Client(network.folder / "south", wallet=network.folder / "wallet").records.of_patient("olga")
     assert (len(listed), [each.cause for each in listed.incomplete if each.concerns("Condition")]) == (1, ["refused"])

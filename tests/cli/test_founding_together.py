@@ -81,8 +81,8 @@ def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
     with ThreadPoolExecutor(8) as pool:
         made = Call(tmp_path, pool)
         for module in (admission, ceremony, meeting):
-            monkeypatch.setattr(module, "say", made.said.append)
-        monkeypatch.setattr(meeting, "agrees", lambda *_: current_thread().name not in made.doubters)
+            monkeypatch.setattr(module, "print_status", made.said.append)
+        monkeypatch.setattr(meeting, "ask_yes_or_no", lambda *_: current_thread().name not in made.doubters)
         yield made
 
 
@@ -205,7 +205,7 @@ def test_a_line_that_breaks_after_signing_does_not_stop_those_who_still_compare(
         return expect(self, kind, *rest)
 
     monkeypatch.setattr(meeting.Meeting, "expect", expect_unless_broken)
-    monkeypatch.setattr(meeting, "agrees", lambda *_: current_thread().name != "east" or is_back.wait(PATIENCE_S))
+    monkeypatch.setattr(meeting, "ask_yes_or_no", lambda *_: current_thread().name != "east" or is_back.wait(PATIENCE_S))
     host, invitation = call.host()
     call.join("east", invitation)
     assert isinstance(call.join("west", invitation).exception(PATIENCE_S), ConnectionError)
@@ -225,7 +225,7 @@ def test_an_organisation_key_can_sign_on_another_machine(
         return file
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(questions, "ask", carry_and_sign)
+    monkeypatch.setattr(questions, "prompt_user", carry_and_sign)
     host, invitation = call.host()
 
     call.finish(host, invitation, "east", "west")
@@ -238,7 +238,7 @@ def test_the_words_depend_on_the_content_and_on_each_promised_number() -> None:
 
     assert len(set(WORDS)) == len(WORDS) == 256
     assert words_of(b"one", promises, numbers) != words_of(b"two", promises, numbers)
-    with pytest.raises(CareTraceError, match="not the promised one"):
+    with pytest.raises(CareTraceError, match="does not match its commitment"):
         words_of(b"one", promises, numbers | {"north": b"\2" * 32})
 
 

@@ -7,7 +7,7 @@ import pytest
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.versions import FOUNDING
-from node.config import Home, load_config
+from node.home import Home, load_config
 from tests.support.full_disk import files_no_larger_than
 from tests.support.program import answer_of, caretrace
 

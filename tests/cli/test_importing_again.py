@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from node.hospital.records import filing
+from node.hospital.records import filing, ingest_executor
 from tests.support.deliveries import CASES, Json, Play, hospital
 
 # Only FHIR has updates: tests/node/servers/gateway plays these cases.
@@ -50,7 +50,7 @@ async def test_the_answers_are_the_same_if_each_entry_takes_its_own_request(
 async def test_the_answers_are_the_same_for_an_entry_that_is_too_large_for_a_batch(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.commands.record.record_import._PARCEL_BYTES_MAX", 1)
+    monkeypatch.setattr("cli.commands.record.record_import._BATCH_BYTES_MAX", 1)
     async with hospital(tmp_path, 2) as play:
         await play.run(CASES[name], by_import)
 
@@ -85,6 +85,7 @@ def content(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
     if request.param == "long scan":
         for limit in ("SMALL_BYTES_MAX", "RESOURCE_BYTES_MAX"):
             monkeypatch.setattr(filing, limit, 8)
+        monkeypatch.setattr(ingest_executor, "RESOURCE_BYTES_MAX", 8)
     return json.dumps(VACCINE).encode() if request.param == "resource" else SCAN
 
 

@@ -73,7 +73,7 @@ def test_who_imports_a_consent_with_the_records_is_told_that_it_rules_nothing(ne
 
     said = network.run("record", "import", str(path), "--patient", "pia", "--node", "north")
 
-    assert "rules nothing; see: caretrace consent import" in said.output
+    assert "is not enforced; see: caretrace consent import" in said.output
     assert network.ask("consent", "list", "--patient", "pia", "--node", "north")["consents"] == []
 
 

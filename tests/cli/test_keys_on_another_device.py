@@ -7,7 +7,7 @@ from tempfile import mkdtemp
 import pytest
 
 from caretrace.keys.keyfile import WrongPassphraseError, create_key_file, load_key_file, new_secrets
-from node.config import Home
+from node.home import Home
 from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
 from tests.support.program import answer_of, caretrace
 
@@ -76,7 +76,7 @@ def test_a_key_on_the_disk_that_it_protects_is_refused(tmp_path: Path) -> None:
     done = caretrace("vault", "seal", "--key", "north.unlock", "--home", "north", folder=tmp_path)
 
     assert done.returncode == 2
-    assert "a thief could open them" in done.stderr
+    assert "a thief could decrypt them" in done.stderr
     assert home.key_file.read_bytes() == before
     assert not (tmp_path / "north.unlock").exists()
 

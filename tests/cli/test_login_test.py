@@ -21,7 +21,7 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenIdProvider]:
     def visit(address: str) -> str:
         return httpx.get(f"{address}&login_hint=ito", trust_env=False, timeout=PATIENCE_S).headers["location"] + "\n"
 
-    monkeypatch.setattr(cli.commands.login, "visit", visit)
+    monkeypatch.setattr(cli.commands.login, "prompt_browser_login", visit)
     with OpenIdProvider() as running:
         yield running
 
@@ -102,7 +102,7 @@ def test_another_address_than_that_of_this_login_is_named(
     tmp_path: Path, provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch, pasted: str
 ) -> None:
     configure(tmp_path, provider)
-    monkeypatch.setattr(cli.commands.login, "visit", lambda _: pasted)
+    monkeypatch.setattr(cli.commands.login, "prompt_browser_login", lambda _: pasted)
 
     assert f"{URL}/login/back" in tried(tmp_path, exit_code=8)["login"]["try_this"]
     assert "/token" not in provider.asked

@@ -2,7 +2,7 @@ import json
 import tracemalloc
 from pathlib import Path
 
-from cli.commands.record.record_import import read_file
+from cli.commands.record.bundle_reader import read_file
 from node.formats.analysis.identity_keys import referred_first
 
 

@@ -5,7 +5,7 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from cli.settings_file import with_settings
-from node.config import Home, load_config
+from node.home import Home, load_config
 from tests.support.program import answer_of, caretrace
 
 

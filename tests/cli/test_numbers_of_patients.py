@@ -185,7 +185,7 @@ def test_a_patient_whose_only_number_was_wrong_can_get_their_own(desk: Desk) -> 
     desk.add(bob, desk.file([person("88", "Bob", born="1961")]))
 
 
-@pytest.mark.parametrize("step", ["_confirm", "keep_record_move", "note_delivery"])
+@pytest.mark.parametrize("step", ["_confirm", "keep_record_move", "record_delivery"])
 @pytest.mark.parametrize("call", [1, 2])
 def test_an_interrupted_move_ends_right_when_it_is_repeated(
     desk: Desk, monkeypatch: pytest.MonkeyPatch, step: str, call: int

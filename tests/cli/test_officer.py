@@ -12,9 +12,9 @@ import pytest
 
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.anomaly_rules import place_of
-from node.hospital.access_log.checkpoints import NamePolicy
 from node.hospital.access_log.entries import LIST, PROGRAM
 from node.hospital.access_log.officer import Patient, kind_of
+from node.hospital.access_log.patient_queries import NamePolicy
 from node.hospital.vault import store
 from tests.cli.conftest import enrol
 from tests.cli.test_one_list import LOOKS, link, log, seal

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from caretrace.keys.keyfile import create_key_file, load_key_file
-from node.config import Home
+from node.home import Home
 from node.ledger.contracts.members import OBJECTION_MS
 from tests.support.council import organisation
 from tests.support.live_node import sealing_secret

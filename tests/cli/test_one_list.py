@@ -21,8 +21,8 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.own_log import SealLog
 from caretrace.protocol.signatures import sign
 from cli import access_log as own_log_module
-from node.hospital.access_log.checkpoints import NamePolicy
 from node.hospital.access_log.entries import LINE_PROOF, LIST, PROGRAM, Access, Line, pass_message
+from node.hospital.access_log.patient_queries import NamePolicy
 from node.hospital.people.patient_index import Cause
 from node.servers.api import access_log as own_log_routes
 from tests.cli.conftest import enrol

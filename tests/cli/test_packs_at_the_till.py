@@ -230,7 +230,7 @@ def test_events_beyond_the_first_page_are_found_by_what_that_ends_with(network: 
     either = [f"MATCH_epc=urn:epc:id:grai:0614141.12345.{number}" for number in range(2)]
     found = network.run("product", "events", "--where", either[0], "--where", either[1], "--node", "north").stdout
     assert found.count("ni:///") == 2
-    assert "path: no parameter" in network.run("product", "events", "--where", "path=x", "--node", "north").stderr
+    assert "path: unknown query parameter" in network.run("product", "events", "--where", "path=x", "--node", "north").stderr
     for condition in ("storing", "bizStep=storing"):
         refused = network.run("product", "events", "--where", condition, "--node", "north")
         assert "EQ_bizStep" in refused.stderr

@@ -84,7 +84,7 @@ def test_who_is_no_patient_has_no_file_to_take_along(network: Operated) -> None:
 
     refused = network.refusal("patient", "export", "--as", "ben", "--out", str(out), "--node", "south", exit_code=2)
 
-    assert refused["message"] == "ben is not a patient, and has no file"
+    assert refused["message"] == "ben is not a patient, and has no chart"
     assert not out.exists()
 
 

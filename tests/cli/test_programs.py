@@ -5,7 +5,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import how_to_support, supported_version
-from cli.commands.members.members import Upgrades
+from cli.commands.members.upgrades import Upgrades
 from tests.support.statuses import status_with
 
 SOON_S = int(time.time()) + 86_400  # Tests are collected long before they run.

@@ -8,7 +8,8 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import Gatekeeper, KeyRequest, KeysRequest
+from node.hospital.records.access import Gatekeeper
+from node.hospital.records.read_messages import KeyRequest, KeysRequest
 from node.hospital.research import single_extracts
 from node.hospital.research.encrypted_extracts import seal_signed
 from tests.support.operated_nodes import operated

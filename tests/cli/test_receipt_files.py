@@ -98,7 +98,7 @@ def test_what_is_no_receipt_is_exit_code_6(folder: Path, content: bytes) -> None
     error = answer_of(caretrace(*VERIFY, folder=folder), exit_code=6)["error"]
 
     assert error["code"] == "receipt.invalid"
-    assert "this is no receipt" in error["message"]
+    assert "this is not a receipt" in error["message"]
 
 
 def test_files_that_are_not_there_are_usage_errors(folder: Path) -> None:

@@ -50,10 +50,10 @@ def test_whatever_has_an_id_is_asked_for_by_it_even_if_there_is_none(shared: Ope
 @pytest.mark.parametrize(
     ("names", "words"),
     [
-        (("uses", "c-abc"), "uses is named by 2: CONSENT PERSON"),
-        (("members", "north"), "members is named by 0: nothing"),
-        (("key", "no digits"), "a key is one name: up to 512 hexadecimal digits"),
-        (("key",), "a key is one name: up to 512 hexadecimal digits"),
+        (("uses", "c-abc"), "uses takes these arguments: CONSENT PERSON"),
+        (("members", "north"), "members takes these arguments: none"),
+        (("key", "no digits"), "give one state key of up to 512 hexadecimal digits"),
+        (("key",), "give one state key of up to 512 hexadecimal digits"),
     ],
 )
 def test_what_names_nothing_is_refused_before_any_node_is_asked(

@@ -19,4 +19,4 @@ def test_a_patient_reads_a_record_by_its_old_id_and_is_told_the_new_one(newest: 
     read = newest.run("record", "get", IdKind.RECORD.id(OLD), "--as", "rita", "--node", "north")
 
     assert (read.exit_code, read.stdout) == (0, "Invented note.")
-    assert f"was filed again, and is now {new}" in read.stderr
+    assert f"was ingested again, and is now {new}" in read.stderr

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-import cli.commands.members.members
+import cli.commands.members.key_rotation
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.members import KeysReplaced
-from node.config import Home
+from node.home import Home
 from node.ledger.contracts.entries import MEMBERS, MemberEntry
 from tests.support.council import organisation
 from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
@@ -78,7 +78,7 @@ def test_one_key_is_replaced_and_the_others_stay(network: Operated, home: Home) 
     assert "epoch" not in answer
 
 
-@pytest.mark.parametrize("step", ["write_for_organisation", "appoint"])
+@pytest.mark.parametrize("step", ["submit_member_transaction", "appoint"])
 def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes_it(
     network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -88,7 +88,7 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
         raise CareTraceError("interrupted", "as by a cut of power")
 
     with monkeypatch.context() as patched:
-        patched.setattr(cli.commands.members.members, step, interrupted)
+        patched.setattr(cli.commands.members.key_rotation, step, interrupted)
         rekey(network, exit_code=1)
     between, waiting = load_key_file(home.key_file).public, load_key_file(home.next_key_file).public
     rekey(network)
@@ -103,13 +103,13 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
 def test_a_transaction_that_landed_unheard_is_found(
     network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = cli.commands.members.members.write_for_organisation
+    real = cli.commands.members.key_rotation.write_for_organisation
 
     def unheard(*arguments: Any) -> None:
         real(*arguments)
         raise CareTraceError("tx.not_committed", "as where the answer was lost")
 
-    monkeypatch.setattr(cli.commands.members.members, "write_for_organisation", unheard)
+    monkeypatch.setattr(cli.commands.members.key_rotation, "submit_member_transaction", unheard)
 
     rekey(network)
 
@@ -131,17 +131,17 @@ def test_a_node_that_never_heard_of_its_new_keys_takes_another_members_proof_tha
 
     network.chain.register(Actor("pia"))
     prove()
-    for step in ("write_for_organisation", "appoint"):
+    for step in ("submit_member_transaction", "appoint"):
         with monkeypatch.context() as patched:
-            patched.setattr(cli.commands.members.members, step, cut_off)
+            patched.setattr(cli.commands.members.key_rotation, step, cut_off)
             rekey(network, exit_code=1)
-        if step == "write_for_organisation":
+        if step == "submit_member_transaction":
             too_early = rekey(network, "--appointed", proof, "--epochs", epochs, exit_code=1)
     waiting = load_key_file(home.next_key_file).public
     network.chain.register(Actor("pat"), "south")
     prove()
     without_epochs = rekey(network, "--appointed", proof, exit_code=6)
-    monkeypatch.setattr(cli.commands.members.members, "write_for_organisation", cut_off)
+    monkeypatch.setattr(cli.commands.members.key_rotation, "submit_member_transaction", cut_off)
 
     rekey(network, "--appointed", proof, "--epochs", epochs)
 

@@ -33,7 +33,7 @@ SETTINGS = '# Ask Kim first.\nname = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A machine without systemd, with a home and a certificate."""
     monkeypatch.setenv("PATH", "")
-    monkeypatch.setattr(setup_parts, "dials", lambda _host, port: port == TAKEN_PORT)
+    monkeypatch.setattr(setup_parts, "is_port_open", lambda _host, port: port == TAKEN_PORT)
     (tmp_path / "north/keys").mkdir(parents=True)
     (tmp_path / "north/config.toml").write_text(SETTINGS)
     make_certificate(tmp_path, HOST)
@@ -169,7 +169,7 @@ def test_the_drop_in_serves_port_443_and_keeps_what_another_part_has_set(
     monkeypatch.setenv("PATH", str(install_systemd(folder)))
     home = (folder / "north").rename(folder / "var/lib/caretrace")
     pem, key = str(folder / "front.pem"), str(folder / "front.key")
-    monkeypatch.setattr(setup_parts, "ask", lambda *_: pytest.fail("each question has its option"))
+    monkeypatch.setattr(setup_parts, "prompt_user", lambda *_: pytest.fail("each question has its option"))
 
     setup_parts.set_address(setup_parts.Setup(*home_and_service(home), {"url": HOST, "certificate": pem, "key": key}))
     setup_parts.set_audit(

@@ -9,7 +9,7 @@ from tempfile import mkdtemp
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.hospital.ehr.bulk import ExportError, ExportIndex
 from tests.support.ehr_town import FOR_SOUTH
 from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
@@ -71,7 +71,7 @@ def test_an_export_adds_the_records_of_linked_patients_counts_the_others_and_can
 
     assert (done["patients"], done["records"]) == ({"linked": 2, "patient.unknown": 1}, {"added": 2, "left out": 1})
     assert [len(standings(network, each)) for each in (first, second)] == [1, 1]
-    assert (again.exit_code, "2 were here" in again.stdout, "1 patients have no file" in again.stdout) == (
+    assert (again.exit_code, "2 were here" in again.stdout, "1 patients have no chart" in again.stdout) == (
         0,
         True,
         True,
@@ -130,7 +130,7 @@ def test_a_duplicate_s_records_go_to_the_survivor_until_an_export_shows_that_the
     assert "source pull 4711 --other-person 4800" in network.run("source", "problems", *NORTH).stdout
 
     separating = ("source", "pull", "4711", *NORTH, "--other-person")
-    assert "only number" in network.run(*separating, "4711").stderr
+    assert "only MRN" in network.run(*separating, "4711").stderr
     assert network.ask(*separating, "4800")["problems"] == []
 
 

@@ -16,7 +16,7 @@ from cli import layout
 from cli.command import Answer, text_of
 from cli.summary import Summary, when
 from cli.transaction_summaries import NEGATIVES, SENTENCES
-from node.config import Home
+from node.home import Home
 from node.hospital.backup.sets import write_note
 from tests.support.council import organisation
 from tests.support.operated_nodes import Operated
@@ -70,8 +70,8 @@ def test_an_import_counts_by_category_and_a_read_names_its_file_first(shared: Op
     record, out = listed.splitlines()[3].split()[0], shared.folder / "read.json"
     read = on_screen(shared, f"record get {record} --as pia --out {out} --node north")
 
-    assert words(first).startswith("✓ Added 46 of 46 entries to pia's file. CATEGORY ADDED condition 3 lab")
-    assert words(again).startswith("✓ Added 0 of 46 entries to pia's file. CATEGORY WAS HERE condition 3")
+    assert words(first).startswith("✓ Added 46 of 46 entries to pia's chart. CATEGORY ADDED condition 3 lab")
+    assert words(again).startswith("✓ Added 0 of 46 entries to pia's chart. CATEGORY WAS HERE condition 3")
     assert len(listed.splitlines()) == 3 + 46
     assert re.match(rf"✓ Wrote [\d.]+ \w+ to {out}\. The content matches the ledger", words(read))
 
@@ -86,8 +86,8 @@ def test_a_trail_and_the_list_of_requests_stay_tables(network: Operated) -> None
         on_screen(network, f"{each} pia --node north") for each in ("audit patient", "access list --patient")
     )
 
-    assert re.match(r"Found \d+ lines of the trail, the oldest first.\n\nTIME \(\w+\) +WHO +WHAT +TX\n", trail)
-    assert re.match(r"Found 1 request to read.\n\nLAST \(\w+\) +WHO +WHAT CAME OF IT +ID\n", accesses)
+    assert re.match(r"Found \d+ entries in the trail, the oldest first.\n\nTIME \(\w+\) +WHO +WHAT +TX\n", trail)
+    assert re.match(r"Found 1 request to read.\n\nLAST \(\w+\) +WHO +OUTCOME +ID\n", accesses)
     for listed in (trail.split("\n\n")[1], accesses):
         assert all(each in listed for each in ("ben, south", "laboratory", record[:12], "treatment", "consents"))
         assert not re.search(r"TREAT|consent\.denied", listed)
@@ -159,7 +159,7 @@ def test_a_vote_says_its_subject_and_how_it_stands_and_goods_are_named(network: 
 def test_a_call_that_was_only_sent_is_not_called_done(network: Operated) -> None:
     screen = on_screen(network, "consent research set --patient pia --permission GRU --no-wait --node north")
 
-    assert screen.startswith("The call is sent. It may not be on the ledger yet.")
+    assert screen.startswith("The transaction is sent. It may not be on the ledger yet.")
 
 
 def test_each_sentence_is_about_a_call_and_names_only_what_the_call_has() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file
-from cli.commands.members.members import check_turnout
+from cli.commands.members.governance import check_turnout
 from tests.support import operated_nodes
 from tests.support.council import organisation
 from tests.support.operated_nodes import Operated

@@ -5,7 +5,7 @@ from caretrace.answers.product import PackVerdict
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, as_answer
 from caretrace.protocol.product_state import ProvenPack
-from cli.commands.product import product
+from cli.commands.product import queries
 from cli.commands.product.packs import One
 
 ASKED = One("614141123452", "0042", "A-17")
@@ -33,7 +33,7 @@ TOLD: Json = {
 
 
 def require_proven(asked: One, told: Json, proven: ProvenPack | None) -> None:
-    product.require_proven(asked, as_answer(told, PackVerdict), proven)
+    queries.require_proven(asked, as_answer(told, PackVerdict), proven)
 
 
 def test_a_verdict_that_is_proven_is_believed() -> None:

@@ -151,7 +151,7 @@ def test_an_empty_list_says_so_once(shared: Operated, line: str, whole: str) -> 
     assert words(on_screen(shared, f"{line} --node north")) == whole
 
 
-@pytest.mark.parametrize(("version", "reason"), [(2, "seals need protocol version 3"), (3, "the log has no seal yet")])
+@pytest.mark.parametrize(("version", "reason"), [(2, "checkpoints need protocol version 3"), (3, "the log has no checkpoint yet")])
 def test_a_log_without_seals_names_the_true_reason(
     version: int, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -172,9 +172,9 @@ def test_a_freeze_and_its_end_say_what_they_have_done(tmp_path: Path) -> None:
             on_screen(network, f"patient {verb} 7 --reason doubt --node north") for verb in ("freeze", "unfreeze")
         )
 
-    assert words(named).endswith("born 1961-02-09 number urn:x|7 patient pia")
-    assert frozen.startswith("✓ Froze the file of 7.")
-    assert ended.startswith("✓ The file of 7 is not frozen by this hospital now.")
+    assert words(named).endswith("born 1961-02-09 MRN urn:x|7 patient pia")
+    assert frozen.startswith("✓ Froze the chart of 7.")
+    assert ended.startswith("✓ The chart of 7 is not frozen by this hospital now.")
 
 
 def test_trails_name_actions_and_refusals_in_words(network: Operated) -> None:

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from caretrace.keys.did import parse_did
-from node.hospital.people.patient_index import Query
+from node.hospital.people.patient_search import Query
 from tests.support.operated_nodes import Operated, operated
 
 SYSTEM = "urn:oid:2.999.1"

@@ -23,7 +23,7 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.people import EnrolPractitioner, RegisterPatient
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
-from node.config import Home
+from node.home import Home
 from node.runtime.ledger import LEDGER_FOLDER
 from testnet.bench import _tell
 from testnet.cluster import Cluster, load_cluster, start_node

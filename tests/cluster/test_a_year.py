@@ -118,7 +118,7 @@ def following(network: RunningNetwork, name: str, *, may_vote: bool = False) -> 
     height = network.status("south")["height"]
     with running(network, "start", "--home", str(network.place(name).home)):
         until(lambda: height_of(network, name) >= height)
-        until(lambda: network.is_ready(name) or "votes no more" in str(network.status(name).get("why_not")))
+        until(lambda: network.is_ready(name) or "it is non-voting and" in str(network.status(name).get("why_not")))
         if not (may_vote and network.is_ready(name)):
             warned(network, name, "CareTraceNotReady", "caretrace members rekey")
         yield

@@ -91,12 +91,12 @@ def test_after_the_node_has_fetched_the_state_of_the_others(network: RunningNetw
     network.start("north", "east", "west")
     for _ in range(3 * BLOCKS_BEHIND_MAX):
         order(network)
-    fetched_before = network.log("south").count("the state that was taken")
+    fetched_before = network.log("south").count("the fetched state snapshot")
 
     network.start("south")
 
     assert_carried_out(network, revocation)
-    assert network.log("south").count("the state that was taken") > fetched_before
+    assert network.log("south").count("the fetched state snapshot") > fetched_before
 
 
 @pytest.mark.long

@@ -116,7 +116,7 @@ def test_a_node_whose_vote_log_is_damaged_only_follows_and_says_so(own_network: 
     with running(own_network):
         (reason,) = follows(own_network)
 
-    assert "votes no more and only follows" in reason
+    assert "non-voting and only follows" in reason
     assert "the vote log was lost or damaged" in reason
 
 
@@ -129,7 +129,7 @@ def test_a_node_that_has_lost_all_its_data_fetches_the_chain_and_only_follows(
         (reason,) = follows(own_network)
 
     # Its vote log is whole, and new: that there was another it learns from those who hold its votes.
-    assert "votes no more and only follows" in reason
+    assert "non-voting and only follows" in reason
     assert "missing from its vote log" in reason
 
 

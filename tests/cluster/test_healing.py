@@ -108,7 +108,7 @@ def test_a_ledger_that_is_gone_is_had_anew_and_the_node_votes_again(own_network:
 
     (why,) = quarantined(network)
     assert why.startswith("database.lost: ")
-    assert "votes again once it has caught up" in network.log("west")
+    assert "non-voting until its ledger has caught up" in network.log("west")
 
 
 def test_a_ledger_that_is_damaged_is_put_aside_and_had_anew_and_the_node_votes_again(
@@ -196,7 +196,7 @@ def test_a_second_machine_with_the_same_key_only_follows_and_says_so_and_the_fir
 
     network.start("west")
     votes(network)
-    assert "votes no more and only follows" in log_file.read_text()
+    assert "this node is non-voting:" in log_file.read_text()
 
 
 def test_an_old_copy_of_the_data_is_found_out_and_the_node_only_follows(
@@ -213,7 +213,7 @@ def test_an_old_copy_of_the_data_is_found_out_and_the_node_only_follows(
         until(lambda: is_level(network), 60)
         answer = network.ask("health", "--node", "west", exit_code=8)
 
-    assert "votes no more and only follows" in " ".join(answer["why_not"])
+    assert "non-voting and only follows" in " ".join(answer["why_not"])
 
 
 def test_a_wiped_node_takes_the_state_in_parts_and_says_how_far_its_history_reaches_until_it_is_whole(
@@ -224,7 +224,7 @@ def test_a_wiped_node_takes_the_state_in_parts_and_says_how_far_its_history_reac
     shutil.rmtree(home(network) / "data")
 
     with alone(network, home(network), CARETRACE_BLOCKS_BEHIND_MAX="5") as log_file:
-        until(lambda: "history from block 1 on is here" in log_file.read_text(), 60)
+        until(lambda: "history is stored from block 1 on" in log_file.read_text(), 60)
         until(lambda: is_level(network), 60)
         status = network.status("west")
         shown = network.node("west").get(f"/v1/transactions/{tx_id}", Json)
@@ -236,7 +236,7 @@ def test_a_wiped_node_takes_the_state_in_parts_and_says_how_far_its_history_reac
     network.start("west")
     votes(network)
 
-    assert "takes the state of block" in log_file.read_text()
+    assert "fetching the snapshot of block" in log_file.read_text()
     assert "history_from" not in status
     assert shown == network.node("north").get(f"/v1/transactions/{tx_id}", Json)
     assert report["ok"]

@@ -147,7 +147,7 @@ def test_a_restart_under_a_stream_from_rsyslog_loses_no_message_and_notes_the_ga
     assert first.returncode == 0
     assert lines_and_users(network) == (len(written) + 1,) * 2
     assert gaps_of(network, "pacs") == gaps_of(network, "lab") == ["crash", "restart", "restart"]
-    assert "the gateway ended without storing" in network.run("doctor", "--node", "north").stdout
+    assert "the gateway crashed before" in network.run("doctor", "--node", "north").stdout
 
 
 def test_the_gateway_serves_renewed_certificates_and_survives_sighup(network: RunningNetwork, tmp_path: Path) -> None:

@@ -147,5 +147,5 @@ def test_a_hospital_that_accepts_no_connection_works_through_its_proxy(tmp_path:
 
             assert_read(network, *image)
             assert proxy.log.count("CONNECT 127.0.0.1") >= 3
-        until(lambda: peer(network, "south", "north").get("why") == "the proxy is not reached: connection refused")
+        until(lambda: peer(network, "south", "north").get("why") == "cannot reach the proxy: connection refused")
         assert PASSWORD not in network.log("south")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from node.config import Home
+from node.home import Home
 from tests.support.running_network import RunningNetwork, until
 from tests.support.smtp_server import SmtpServer
 from tests.support.tls_front import make_certificate
@@ -37,7 +37,7 @@ def test_a_patient_is_told_through_the_server_that_the_operator_sets_up(
     network.restart("north")
     emergency = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", "found unconscious at home")
     network.ask(*emergency, "--as", "ben", "--node", "south")
-    until(lambda: "mail to patients waits" in network.log("north"))
+    until(lambda: "mail to patients is delayed" in network.log("north"))
     smtp.start()
     network.restart("north")
     until(lambda: smtp.received)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.did import parse_did
-from node.config import Home
+from node.home import Home
 from node.hospital.people.key_backups import KeyBoxStore
 from tests.cluster.test_pages_in_a_browser import PHONE, SAID, check
 from tests.cluster.test_staff_pages import staff_pages

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.record.record_import import read_file
+from cli.commands.record.bundle_reader import read_file
 from testnet.cluster import load_cluster
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork, installed_program, remove
 from tests.support.source_tree import ROOT

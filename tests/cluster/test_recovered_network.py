@@ -60,7 +60,7 @@ def test_the_organisations_open_the_next_epoch_and_nothing_is_lost(halved: Runni
     assert "NONE MAY LIE" in drafted["tolerance"]
 
     signed(network, file, "north")
-    assert "votes no more in epoch 0" in str(network.status("north")["why_not"])
+    assert "non-voting in epoch 0" in str(network.status("north")["why_not"])
     signed(network, file, "south")
     apply = ("members", "recover", "apply", str(file), "--home")
     too_few = network.refusal(*apply, str(network.place("north").home), exit_code=4)

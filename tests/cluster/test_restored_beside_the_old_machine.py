@@ -7,7 +7,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Node
 from cli.running import start_in_background
-from node.config import Home
+from node.home import Home
 from testnet.cluster import end_processes
 from tests.support.members import free_port
 from tests.support.patience import PATIENCE_S

@@ -14,7 +14,7 @@ from caretrace.client.wallet import Wallet
 from caretrace.keys.keyfile import load_key_file, seal_anew
 from caretrace.protocol.genesis import load_file
 from cli.commands.restore.ownership import give_home
-from node.config import Home
+from node.home import Home
 from tests.support.homes_of_others import SERVICE
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.source_tree import ROOT
@@ -76,7 +76,7 @@ def test_after_a_lost_disk_all_is_read_again_but_what_was_erased_and_the_node_vo
     assert (made["ciphertexts"], verified["records"], restored["ciphertexts"], brought_back) == (2, 2, 2, 2)
     assert refused["code"] == "record.erased"
     assert not follows["ready"]
-    assert "votes no more and only follows" in follows["why_not"][0]
+    assert "non-voting and only follows" in follows["why_not"][0]
     assert network.ask(*reading(network, kept))["record"] == kept
     assert network.ask("vault", "verify", "--node", "north")["records"] == 1
     certificate, epochs = str(tmp_path / "erased.certificate"), str(tmp_path / "epochs.bin")

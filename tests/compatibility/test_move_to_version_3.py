@@ -8,7 +8,7 @@ import pytest
 from caretrace.answers.status import Status
 from caretrace.client.http import Json
 from caretrace.protocol.versions import RELEASED
-from cli.commands.members.members import Upgrades
+from cli.commands.members.upgrades import Upgrades
 from tests.support.past_release import VERSION_2, past_release
 from tests.support.running_network import installed_program, running_network, until
 from tests.support.upgrades import move_to

@@ -10,7 +10,8 @@ from caretrace.protocol.access import AccessPermitted, AccessServed, RequestAcce
 from caretrace.protocol.codec import encode, parse_typed_id
 from caretrace.protocol.consent import Grant, Revoke
 from node.hospital.member.custodian import Chunk, PeerRefusal
-from node.hospital.records.access import (
+from node.hospital.records.labels import LABEL_ANSWER, LABEL_SERVICE, LabelRequest
+from node.hospital.records.read_messages import (
     CONTENT_ANSWER,
     CONTENT_SERVICE,
     KEY_ANSWER,
@@ -19,7 +20,6 @@ from node.hospital.records.access import (
     KeyRequest,
     ReleasedKey,
 )
-from node.hospital.records.labels import LABEL_ANSWER, LABEL_SERVICE, LabelRequest
 from tests.support.hostile_member import HostileMember
 from tests.support.hostile_network import GUESTS, HONEST, frozen, guest
 from tests.support.hostile_validator import HostileValidator

@@ -17,7 +17,7 @@ from tests.support.running_network import RunningNetwork, until
 
 pytestmark = pytest.mark.cluster
 
-ACCUSED = f"{HOSTILE} signed two different statements: "
+ACCUSED = f"{HOSTILE} signed two conflicting votes: "
 
 
 def two_blocks(bad: HostileValidator) -> tuple[Made, Made]:

@@ -64,21 +64,21 @@ LIES: dict[str, tuple[Lie, str]] = {
     ),
     "another block's certificate": (
         lambda blocks: encoded(changed(blocks[0], certificate=blocks[1].certificate)),
-        "the certificate is about another block",
+        "the certificate is for another block",
     ),
     "a changed header": (
         lambda blocks: encoded(changed(blocks[0], header=msgspec.structs.replace(blocks[0].header, time_ms=1))),
-        "the certificate is about another block",
+        "the certificate is for another block",
     ),
     "other transactions": (
         lambda blocks: encoded(changed(blocks[0], envelopes=blocks[1].envelopes)),
-        "the transactions are not those of the header",
+        "the transactions do not match the header's tx_root",
     ),
     "no transactions": (
         lambda blocks: encoded(changed(blocks[0], envelopes=())),
-        "the transactions are not those of the header",
+        "the transactions do not match the header's tx_root",
     ),
-    "a block left out": (lambda blocks: encoded(*blocks[1:]), "the block does not stand on this node's head"),
+    "a block left out": (lambda blocks: encoded(*blocks[1:]), "the block does not extend this node's head"),
 }
 
 

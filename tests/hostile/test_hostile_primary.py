@@ -72,8 +72,8 @@ PACKED: dict[str, tuple[Callable[[HostileValidator], list[bytes]], str]] = {
     "one twice": (lambda bad: [call(bad)] * 2, "transaction 1 is not includable: tx.replayed"),
     "one and its twin": (with_its_twin, "transaction 1 is not includable: tx.replayed"),
     "one that another member should pay for": (unpaid, "not includable: tx.payer_unbound"),
-    "an urgent one behind another": (urgent_last, "transaction 1 is urgent and stands after one that is not"),
-    "none, before its time": (lambda _: [], "an empty block before its parent is old enough"),
+    "an urgent one behind another": (urgent_last, "transaction 1 is urgent but comes after one that is not"),
+    "none, before its time": (lambda _: [], "the block is empty, but idle_block_s has not passed"),
     "bytes that are no transaction": (lambda _: [b"\xc1"], INVALID),
 }
 
@@ -81,9 +81,9 @@ PACKED: dict[str, tuple[Callable[[HostileValidator], list[bytes]], str]] = {
 HEADED: dict[str, tuple[Callable[[Made], dict[str, object]], str]] = {
     "a time ahead of the clock": (lambda made: {"time_ms": made.header.time_ms + HOUR_MS}, "ahead of this node's"),
     "a time long past": (lambda made: {"time_ms": made.header.time_ms - HOUR_MS}, "behind this node's clock"),
-    "other transactions": (lambda _: {"tx_root": bytes(32)}, "the header states other transactions"),
-    "another size": (lambda made: {"tx_bytes": made.header.tx_bytes + 1}, "the header states another size"),
-    "another history": (lambda _: {"history_root": bytes(32)}, "history_root of the header is not what follows"),
+    "other transactions": (lambda _: {"tx_root": bytes(32)}, "the header's tx_root or tx_count does not match"),
+    "another size": (lambda made: {"tx_bytes": made.header.tx_bytes + 1}, "the header's tx_bytes does not match"),
+    "another history": (lambda _: {"history_root": bytes(32)}, "history_root of the header does not follow"),
 }
 
 
@@ -132,10 +132,10 @@ def test_nobody_votes_for_a_block_that_comes_with_bodies_of_others(bad: HostileV
     view = bad.take_turn()
     bodies = encode((call(bad), call(bad)))
 
-    refused(bad, bad.block(call(bad), view=view), "a body came that nobody asked for", bodies=bodies)
+    refused(bad, bad.block(call(bad), view=view), "received a transaction that is not in the proposal", bodies=bodies)
 
 
 def test_nobody_votes_for_a_block_whose_bodies_nobody_gives(bad: HostileValidator) -> None:
     view = bad.take_turn()
 
-    refused(bad, bad.block(call(bad), view=view), "no member gave the bodies of the proposal", bodies=b"")
+    refused(bad, bad.block(call(bad), view=view), "no peer sent the transactions of the proposal", bodies=b"")

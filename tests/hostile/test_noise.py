@@ -45,7 +45,7 @@ def say(member: HostileMember, data: bytes, channel: str) -> None:
 
 def ask(member: HostileMember, service: str, payload: bytes) -> None:
     for name in HONEST:
-        with pytest.raises(RequestError, match="the connection ended before the answer"):
+        with pytest.raises(RequestError, match="the connection ended before the response"):
             member.ask(name, service, payload)
 
 
@@ -93,11 +93,11 @@ NOISE: dict[str, tuple[Attack, str]] = {
     "a request for nothing": (partial(ask, service="", payload=GARBAGE), "sent a request without a service"),
     "a garbled request for bodies": (
         partial(ask, service=BODIES_SERVICE, payload=GARBAGE),
-        "asked for bodies malformedly",
+        "sent a malformed request for transactions",
     ),
     "a garbled request for blocks": (
         partial(ask, service=BLOCKS_SERVICE, payload=GARBAGE),
-        "asked for blocks malformedly",
+        "sent a malformed request for blocks",
     ),
     "garbled gossip of transactions": (
         partial(gossip, topic=TRANSACTIONS_TOPIC, data=GARBAGE),
@@ -110,7 +110,7 @@ NOISE: dict[str, tuple[Attack, str]] = {
     ),
     "gossip larger than any": (
         partial(gossip, topic=HEADS_TOPIC, data=bytes(2 * MIB)),
-        "announced gossip larger than any",
+        "announced a gossip packet above the size limit",
     ),
     "a head that too few signed": (partial(announce, signers=(0,), signatures=(bytes(64),)), "1 signers, a quorum is"),
     "a head that nobody signed": (

@@ -94,15 +94,15 @@ FAULTS: dict[str, tuple[Callable[[HostileValidator, int], Message | bytes], str]
     ),
     "a view change with a certificate of nobody's": (
         lambda bad, view: bad.change(view + 1, certificate(bad, digest=bytes(32))),
-        "a change with a bad commit certificate",
+        "a VIEW-CHANGE with a bad commit certificate",
     ),
     "a view change with a block that nobody has prepared": (
         lambda bad, view: bad.change(view + 1, prepared=prepared(bad, view)),
-        "a change with a bad prepared certificate",
+        "a VIEW-CHANGE with a bad prepared certificate",
     ),
     "a new view that others are said to want": (
         lambda bad, view: bad.new_view(turn(bad, view + 1), *changes_of_others(bad, turn(bad, view + 1))),
-        "a change with a bad signature",
+        "a VIEW-CHANGE with a bad signature",
     ),
 }
 
@@ -147,7 +147,7 @@ def test_who_gives_bodies_that_nobody_asked_for_is_dropped_and_the_right_ones_co
 
     made, past, fetched = in_time(asked_and_dropped)
 
-    dropped(network, "west", HOSTILE, "gave wrong bodies: a body came that nobody asked for", past)
+    dropped(network, "west", HOSTILE, "sent invalid transactions for a proposal: received a transaction that is not in the proposal", past)
     until(lambda: {network.status(name)["block_hash"] for name in HONEST} == {made.digest.hex()})
     assert counted(network, "west", "bodies_fetched_total") == fetched + 1
 

@@ -4,17 +4,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from node.config import (
-    Config,
-    ConfigError,
-    Home,
-    is_multiaddr,
-    load_config,
-    multiaddr,
-    parse_config,
-    parse_host_port,
-    people_urls,
-)
+from node.config import Config, ConfigError, is_multiaddr, multiaddr, parse_config, parse_host_port, people_urls
+from node.home import Home, load_config
 from tests.support.source_tree import ROOT
 
 EXAMPLE = ROOT / "configs" / "example-config.toml"
@@ -146,7 +137,7 @@ def test_a_huge_config_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_socket_path_that_no_system_takes_is_refused_by_name() -> None:
-    with pytest.raises(ConfigError, match="no Unix socket") as caught:
+    with pytest.raises(ConfigError, match="limit for a Unix socket") as caught:
         Home(Path("/" + "x" * 120)).socket(parse_config(SHORT, {}))
 
     assert caught.value.field == "socket"

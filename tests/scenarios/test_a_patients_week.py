@@ -22,7 +22,7 @@ from pypdf import PdfReader
 
 from caretrace.client.http import Json
 from caretrace.keys.keyfile import load_key_file
-from node.config import Home
+from node.home import Home
 from tests.cluster.test_helping_in_a_browser import sign_in
 from tests.cluster.test_pages_in_a_browser import check
 from tests.cluster.test_staff_pages import staff_pages

@@ -254,7 +254,7 @@ def test_a_certified_result_that_executing_again_does_not_give_is_found(folder: 
 
     report = verify_folder(folder, GENESIS, GENESIS_STATE, execute_otherwise, silent, trail_of=trail_of)
 
-    assert report == Report(0, HEIGHT, 4, Finding(5, "state", "executing the block again gives another"))
+    assert report == Report(0, HEIGHT, 4, Finding(5, "state", "executing the block again gives a different state"))
 
 
 def ledger_with(folder: Path, *, envelopes: Callable[[bytes], bytes]) -> Path:

@@ -9,7 +9,7 @@ from pyrage import x25519
 from caretrace.keys.encryption import BlobSealer, new_data_key
 from caretrace.keys.keyfile import load_key_file
 from cli.home import NewHome, create_home
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.hospital.backup.backups import CreatedBackup, RestoredHome, create, open_records, restore, verify
 from node.hospital.backup.sets import Backups
 from node.hospital.vault.data_keys import DataKey, DataKeys

@@ -12,7 +12,8 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, Node
-from node.config import Home, multiaddr
+from node.config import multiaddr
+from node.home import Home
 from testnet.cluster import NodePlace
 from tests.support.running_network import RunningNetwork, base_port, installed_program, until
 
@@ -138,7 +139,7 @@ def why_it_does_not_vote(place: NodePlace, process: "subprocess.Popen[bytes]") -
         ended = process.poll() is not None
         return printed(place).read_text() if ended else why_not_ready(place) or ""
 
-    until(lambda: "votes no more" in words() or process.poll() is not None, WITHIN_S)
+    until(lambda: "it is non-voting and" in words() or process.poll() is not None, WITHIN_S)
     return words()
 
 

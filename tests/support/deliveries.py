@@ -19,7 +19,7 @@ from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RequestErasure
 from node.hospital.records.held_records import load_links, read_details
-from node.hospital.records.labels import tags_of
+from node.hospital.records.label_tags import tags_of
 from node.hospital.records.uploads import is_withdrawal
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.record_state import load_versions

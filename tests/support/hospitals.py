@@ -11,8 +11,8 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import ReleasedKey
 from node.hospital.records.erasure import Erasures, Retention
+from node.hospital.records.read_messages import ReleasedKey
 from node.hospital.records.uploads import About
 from node.ledger.contracts.entries import RECORDS
 from tests.support.live_node import LiveChain, MemberNode, all_is_done, sealing_secret

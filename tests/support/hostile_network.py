@@ -14,7 +14,8 @@ from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.versions import FOUNDING
 from cli.founding.draft import draft_genesis, sign_draft
 from cli.home import Card, NewHome, create_home
-from node.config import Home, multiaddr
+from node.config import multiaddr
+from node.home import Home
 from testnet.cluster import Cluster, NodePlace
 from tests.support.chain import seed_of
 from tests.support.hostile_member import HostileMember, running

@@ -14,7 +14,8 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Parameters
 from cli.founding.draft import draft_genesis, sign_draft
 from cli.home import NewHome, create_home
-from node.config import Home, multiaddr
+from node.config import multiaddr
+from node.home import Home
 from testnet.cluster import Cluster, NodePlace
 from tests.support.running_network import RunningNetwork, installed_program, remove, until
 

@@ -13,7 +13,8 @@ import trio
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
-from node.config import Config, GatewaySettings, Home, ProgramSettings
+from node.config import Config, GatewaySettings, ProgramSettings
+from node.home import Home
 from node.hospital.services import Services
 from node.hospital.sso.schemas import TOKEN
 from node.metrics import Metrics

@@ -23,7 +23,7 @@ from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST
 from cli.main import caretrace
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.ledger.contracts.protocol import version_in_force
 from node.runtime.ledger import verify_running
 from node.servers.api.app import create_app

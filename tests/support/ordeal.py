@@ -215,7 +215,7 @@ class Ordeal:
             damage(data)
             with started(self._network, place) as process:
                 words = why_it_does_not_vote(place, process)
-                assert "votes no more" in words or "caretrace: database." in words, words
+                assert "it is non-voting and" in words or "caretrace: database." in words, words
             self._work.goes_on()
         self._network.start(place.name)
 

@@ -16,7 +16,10 @@ BELIEVES_ITS_DISK = (
     "import storage.ledger as l, storage.state as s; l.open_state = lambda d, g, h: s.State.load(d, g.body.tree_depth)"
 )
 KNOWS_VERSION_0_ALONE = "import caretrace.protocol.versions as p; p.RELEASED = p.NEWEST = 0"
-PERMITS_EVERYBODY = "import node.contracts.access as a; a.reads_as_patient = lambda *_: True"
+PERMITS_EVERYBODY = (
+    "from node.ledger.contracts import access as a, access_decisions as d; "
+    "a.reads_as_patient = d.reads_as_patient = lambda *_: True"
+)
 
 
 def write_state(home: Path, writes: Mapping[bytes, bytes | None]) -> None:

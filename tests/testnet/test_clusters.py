@@ -12,7 +12,7 @@ import pytest
 
 import testnet.cluster
 from consensus.replica import LOG_LOST
-from node.config import Home
+from node.home import Home
 from node.hospital.vault.mounts import Mount
 from node.runtime.supervision import locked
 from testnet.cluster import (

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.record.record_import import BundleError, PatientBundle, Resource
+from cli.commands.record.bundle_reader import BundleError, PatientBundle, Resource
 from node.formats.analysis.classification import Classification
 from testnet.demo import INVENTED_LABELS, PHYSICIAN, choose_cast, distinct
 

@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
 from cli.main import caretrace
-from node.config import Home, load_config
+from node.home import Home, load_config
 from testnet.cluster import Cluster, load_cluster
 from testnet.commands import _found, _refuse_changes
 from testnet.relay import start_relay, stop_relay
@@ -209,7 +209,7 @@ def test_slow_cables_are_listed_in_words_and_for_programs(relayed: str) -> None:
     assert answer["slow"] == [{"name": "south", "delay_ms": 1000, "jitter_ms": 20, "loss_percent": 5}]
     assert "south is slow: 1000 ms, give or take 20, and 5 % lost" in run("status", "--dir", relayed).stdout
     assert told("slow", "south", "--kbit", "1000", "--dir", relayed)["slow"][0]["kbit_per_s"] == 1000
-    assert "on a line of 1000 kbit/s" in run("status", "--dir", relayed).stdout
+    assert "on a link of 1000 kbit/s" in run("status", "--dir", relayed).stdout
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,8 @@ from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import Mark, counted
-from node.config import Config, LogSource, load_config
+from node.config import Config, LogSource
+from node.home import load_config
 from node.hospital.access_log.days import zone_name, zone_of
 from node.hospital.access_log.entries import Access, ImportedFile
 from node.hospital.access_log.formats import NOT_UTF8, Delivery

@@ -21,7 +21,8 @@ from cli.import_files import files_in, named_columns, read_parts, unreadable
 from cli.options import reading
 from cli.session import home_of_node
 from cli.summary import counted
-from node.config import LogColumn, LogSource, load_config, parse_config
+from node.config import LogColumn, LogSource, parse_config
+from node.home import load_config
 from node.hospital.access_log.days import zone_name
 from node.hospital.access_log.entries import Access
 from node.hospital.access_log.formats import LOG_TITLES, Delivery, read_fields

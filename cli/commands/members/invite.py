@@ -43,7 +43,7 @@ from cli.passphrases import Passphrases
 from cli.service import home_and_service
 from cli.session import home_of_node
 from cli.summary import Summary
-from node.config import load_config
+from node.home import load_config
 from node.proxy import proxy_of
 
 

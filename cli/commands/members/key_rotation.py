@@ -38,7 +38,7 @@ from cli.layout import facts
 from cli.options import FILE, FOLDER, INPUT, signing
 from cli.passphrases import Passphrases
 from cli.session import home_of_node
-from node.config import Home, load_config
+from node.home import Home, load_config
 
 # This needs only the member's own officers. After an interruption, either the old keys or the new ones are in use, and
 # the same command finishes the change. The new keys are on disk before the ledger learns of them, and replace the old

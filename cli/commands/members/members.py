@@ -27,7 +27,8 @@ from cli.options import any_case, reading
 from cli.session import home_of_node
 from cli.settings_file import with_settings
 from cli.summary import Summary, counted
-from node.config import Config, load_config, multiaddr, parse_config, parse_multiaddr
+from node.config import Config, multiaddr, parse_config, parse_multiaddr
+from node.home import load_config
 
 _POLL_INTERVAL_S = 0.1
 _REMOVED = "removed: its keys are no longer valid, and the records that it holds cannot be served"

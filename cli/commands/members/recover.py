@@ -48,7 +48,7 @@ from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of
 from cli.summary import counted
-from node.config import Home
+from node.home import Home
 
 # --- The file ---------------------------------------------------------------------------------------------------------
 

@@ -24,7 +24,8 @@ from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import Mark, counted
-from node.config import Config, LogSource, load_config
+from node.config import Config, LogSource
+from node.home import load_config
 from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, plain_id
 from node.hospital.access_log.days import zone_name
 from node.hospital.access_log.formats import KINDS, Delivery, Kind, TableRow, read_fields

@@ -2,7 +2,7 @@
 
 import os
 
-from node.config import Home
+from node.home import Home
 
 
 def other_owner(home: Home) -> tuple[int, int] | None:

@@ -27,7 +27,7 @@ from cli.commands.restore.ownership import give_home, other_owner
 from cli.commands.status import LOSSES
 from cli.passphrases import Passphrases
 from cli.running import last_ending
-from node.config import Home, load_config
+from node.home import Home, load_config
 
 REACH_S = 120.0
 """How long the node may reach too few members, or make no progress."""

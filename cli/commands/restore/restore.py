@@ -20,7 +20,7 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.hospital.backup.backups import TIME_FORMAT, RestoredHome, restore_file
 from node.hospital.backup.backups import restore as restore_set
 from node.hospital.backup.encryption import load_key

@@ -9,7 +9,8 @@ from pathlib import Path
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
 from cli.service import GATEWAY, Background, Service, installed
-from node.config import Home, parse_host_port
+from node.config import parse_host_port
+from node.home import Home
 
 BEHIND_PROXY = "127.0.0.1:8120"
 _DROP_IN = "setup.conf"

@@ -25,7 +25,8 @@ from cli.passphrases import Passphrases
 from cli.questions import agrees, ask, say
 from cli.service import Service
 from cli.settings_file import Place, with_settings
-from node.config import Config, GatewaySettings, Home, load_config, parse_config, parse_host_port, without_default_port
+from node.config import Config, GatewaySettings, parse_config, parse_host_port, without_default_port
+from node.home import Home, load_config
 
 NONE = "none"
 _PROVIDERS = {"//login.microsoftonline.com/": "entra", "/adfs": "adfs", "/realms/": "keycloak"}

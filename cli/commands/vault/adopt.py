@@ -14,7 +14,8 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
-from node.config import Config, Home, load_config
+from node.config import Config
+from node.home import Home, load_config
 from node.hospital.backup.backups import adopt as adopt_set
 from node.hospital.backup.encryption import load_key
 from node.hospital.backup.sets import Backups

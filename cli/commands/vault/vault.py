@@ -26,7 +26,7 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of
 from cli.summary import Mark, counted
-from node.config import Home
+from node.home import Home
 
 SEND_AGAIN = (
     "Have each lost record sent again, unchanged and the way it first came. "

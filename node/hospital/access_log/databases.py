@@ -17,7 +17,7 @@ from nacl.secret import Aead
 from nacl.utils import random
 
 from caretrace.keys.encryption import open_at_rest, seal_at_rest
-from node.config import OWN_LOG_FILE
+from node.home import OWN_LOG_FILE
 from node.hospital.access_log.cipher import LogCipher, Stored
 from node.hospital.member.custodian import Custodian
 from storage.sqlite import FileSchema, compact

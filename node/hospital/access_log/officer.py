@@ -52,7 +52,7 @@ from node.hospital.access_log.entries import (
 )
 from node.hospital.access_log.store import NOTES, REVIEWS, AccessRow, EncounterState, StoredLine, Visit, fold_visits
 from node.hospital.member.custodian import Custodian
-from node.hospital.people.patient_index import PatientNames
+from node.hospital.people.demographics_store import PatientNames
 from node.hospital.people.staff import Staff
 from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, RECORDS, Practitioner
 from node.ledger.views.trail import Viewer, audit_for, seen_parts, show_outcome

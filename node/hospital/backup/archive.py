@@ -13,7 +13,8 @@ import msgspec
 from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFile
-from node.config import CONFIG_BYTES_MAX, OWN_LOG_FILE, Config, Home, parse_config
+from node.config import Config, parse_config
+from node.home import CONFIG_BYTES_MAX, OWN_LOG_FILE, Home
 from node.hospital.backup.encryption import opened
 from node.hospital.backup.packing import add_entry, extract
 from node.hospital.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, Backups, name_in_home

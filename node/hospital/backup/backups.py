@@ -26,7 +26,8 @@ from caretrace.keys.encryption import BlobError, CommitmentMismatchError, decryp
 from caretrace.keys.keyfile import create_key_file, load_key_file, public_key
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.ids import IdKind
-from node.config import BucketSettings, Config, Home, parse_config
+from node.config import BucketSettings, Config, parse_config
+from node.home import Home
 from node.hospital.backup.archive import OpenKeys, PathOf, Progress, place_in, unpack, unpack_all, write_archive
 from node.hospital.backup.encryption import seal
 from node.hospital.backup.sets import (

@@ -26,7 +26,7 @@ import msgspec
 
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import MemberName
-from node.config import OWN_LOG_FILE, Home
+from node.home import OWN_LOG_FILE, Home
 from node.hospital.vault.folder import BLOB_NAME, Folder
 from node.hospital.vault.rows import SEGMENTS
 from node.hospital.vault.vault import Vault

@@ -12,7 +12,8 @@ from node.hospital.ehr.ehr import Ehr, EhrError
 from node.hospital.ehr.patients import EhrPerson, IdentityError, find_by_numbers
 from node.hospital.ehr.sync import ask
 from node.hospital.member.context import MemberContext
-from node.hospital.people.patient_index import PatientNames, Query
+from node.hospital.people.demographics_store import PatientNames
+from node.hospital.people.patient_search import Query
 from node.hospital.people.protections import marks_of_ehr
 from node.hospital.people.unclaimed import Registrar
 

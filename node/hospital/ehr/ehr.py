@@ -22,10 +22,11 @@ import msgspec
 from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.operations.source import RESOURCE_NAME
 from node import http_client
-from node.config import Home, SourceSettings, is_private_address, without_default_port
+from node.config import SourceSettings, is_private_address, without_default_port
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
 from node.formats.fhir.patient_matching import one_line
+from node.home import Home
 from node.hospital.ehr.outcomes import issues_of, may_withhold, reason_in, withholds, words_of
 from node.hospital.ehr.presets import Plan
 from node.hospital.ehr.scopes import shortfall

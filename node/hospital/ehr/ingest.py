@@ -22,8 +22,11 @@ from node.hospital.ehr.patients import EhrPerson
 from node.hospital.ehr.progress import Copies, Copy, Problem, problem
 from node.hospital.member.custodian import why_refused
 from node.hospital.member.threads import in_thread
-from node.hospital.records.filing import COMMIT_S, Entry, Filing, FilingParts, FilingResult, Storing, Wishes
-from node.hospital.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, PatientFile
+from node.hospital.records.chart_view import PatientFile
+from node.hospital.records.filing import Filing
+from node.hospital.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle
+from node.hospital.records.ingest_executor import COMMIT_S, Storing
+from node.hospital.records.ingest_request import Entry, FilingParts, FilingResult, Wishes
 from node.hospital.records.labels import LabelError
 from node.hospital.records.record_identity import How
 from node.hospital.records.uploads import About, DepositError

@@ -4,8 +4,8 @@ from collections.abc import Collection
 from itertools import product
 
 from node.hospital.member.threads import in_thread
+from node.hospital.people.demographics_store import plain_number
 from node.hospital.people.patient_erasure import Forgetting
-from node.hospital.people.patient_index import plain_number
 from node.hospital.people.unclaimed import Registrar
 
 

@@ -15,7 +15,8 @@ from node.hospital.ehr.merged_restrictions import MergedRestrictions
 from node.hospital.ehr.patients import EhrPerson, IdentityError, is_replaced
 from node.hospital.ehr.progress import WHOLE_FILE, Problem, ProgressStore
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import DESK_SYSTEM, PatientNames, PatientNumbers
+from node.hospital.people.demographics_store import PatientNames
+from node.hospital.people.patient_index import DESK_SYSTEM, PatientNumbers
 
 STRANGER, UNMERGED = "source.stranger", "source.unmerged"
 _ANYBODY_ELSE = Traits((Name(frozenset("?"), frozenset("?")),), (("?",),), ("?",))

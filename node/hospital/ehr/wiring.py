@@ -3,7 +3,8 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.hospital.ehr.adt import Admissions, ProblemExpiry
 from node.hospital.ehr.chart_locks import Targets
 from node.hospital.ehr.coverage import Coverage
@@ -23,9 +24,9 @@ from node.hospital.ehr.workers import FirstFacts, Refreshes, WholeFiles
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Follower
 from node.hospital.people.patient_erasure import Forgetting
-from node.hospital.people.patient_index import PatientSearch
+from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.unclaimed import Registrar
-from node.hospital.records.filing import FilingParts
+from node.hospital.records.ingest_request import FilingParts
 
 LATE_S = 900.0
 

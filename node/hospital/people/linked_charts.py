@@ -13,7 +13,8 @@ import msgspec
 
 from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
-from node.hospital.people.patient_index import Cause, Query
+from node.hospital.people.patient_index import Cause
+from node.hospital.people.patient_search import Query
 from node.hospital.vault.data_keys import DataKeys
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient

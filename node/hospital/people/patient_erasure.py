@@ -28,17 +28,11 @@ from node.formats.fhir.patient_matching import Demographics, distance
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Follower
+from node.hospital.people.demographics_store import PatientNames, plain_number
 from node.hospital.people.linked_charts import OtherFiles
-from node.hospital.people.patient_index import (
-    Cause,
-    MovedNumber,
-    PatientNames,
-    PatientNumbers,
-    SearchNote,
-    SearchNotes,
-    plain_number,
-)
+from node.hospital.people.patient_index import Cause, MovedNumber, PatientNumbers
 from node.hospital.people.protections import Mark, Protections
+from node.hospital.people.search_log import SearchNote, SearchNotes
 from node.hospital.people.tombstone_exchange import TombstoneExchange
 from node.hospital.people.unclaimed import Objection, Objections
 from node.hospital.vault.data_keys import DataKeys

@@ -20,7 +20,7 @@ from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Follower, unfinished_of
 from node.hospital.people.linked_charts import FileRelations, OpenSearch, OtherFiles
-from node.hospital.people.patient_index import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, is_clinician
+from node.hospital.people.patient_search import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, is_clinician
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, Patient, acts_for
 from node.ledger.contracts.signers import acting_name, is_unclaimed

@@ -14,7 +14,8 @@ import msgspec
 from node.config import ProtectionPolicy
 from node.formats.fhir.patient_matching import security_labels
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_index import DESK_SYSTEM, plain_number
+from node.hospital.people.demographics_store import plain_number
+from node.hospital.people.patient_index import DESK_SYSTEM
 from node.hospital.vault.data_keys import DataKeys
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 

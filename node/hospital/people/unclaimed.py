@@ -26,8 +26,10 @@ from node.formats.fhir.patient_matching import Demographics, plain_words, traits
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, why_refused
 from node.hospital.member.threads import in_thread
+from node.hospital.people.demographics_store import PatientNames, plain_number
 from node.hospital.people.linked_charts import OtherFiles
-from node.hospital.people.patient_index import DESK_SYSTEM, Cause, Match, PatientNames, PatientNumbers, plain_number
+from node.hospital.people.patient_index import DESK_SYSTEM, Cause, PatientNumbers
+from node.hospital.people.patient_search import Match
 from node.hospital.people.protections import PROTECTED, Protections
 from node.hospital.vault.data_keys import DataKeys
 from node.hospital.vault.errors import VaultUnreachableError

@@ -74,7 +74,8 @@ from node.hospital.vault.data_keys import DataKey, DataKeys
 from node.hospital.vault.errors import BlobDamagedError, VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import Recent
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.access import served_at_once, why_withheld
+from node.ledger.contracts.access import served_at_once
+from node.ledger.contracts.access_decisions import why_withheld
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, RECORDS, AccessEntry, RecordEntry, acts_for
 from node.ledger.contracts.record import must_give_back
 from node.ledger.contracts.record_state import load_holders, serving_members

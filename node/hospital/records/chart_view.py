@@ -11,7 +11,7 @@ from node.hospital.records.classification import DeniedTopics, Topics
 from node.hospital.records.fact_store import KnownRecords
 from node.hospital.records.held_records import denied_records, find_label_key
 from node.hospital.records.identity_index import FactIndex, Key, VersionFacts
-from node.hospital.records.labels import has_hidden_labels, read_labels
+from node.hospital.records.label_tags import has_hidden_labels, read_labels
 from node.hospital.records.record_identity import Document, is_lookalike, is_unchanged, name_keys, search_keys
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_kinds, load_versions

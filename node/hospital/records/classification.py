@@ -26,7 +26,7 @@ from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.file_formats import resource_in_pieces
 from node.hospital.member.custodian import Custodian
 from node.hospital.records.held_records import Details, HeldRecords, read_details, show_date
-from node.hospital.records.labels import read_labels
+from node.hospital.records.label_tags import read_labels
 from node.hospital.records.uploads import About
 from node.hospital.vault.data_keys import DataKeys
 from node.ledger.contracts.entries import RECORDS, RecordEntry, acts_for

@@ -16,7 +16,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import why_refused
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import find_label_key
-from node.hospital.records.labels import has_hidden_labels, read_labels
+from node.hospital.records.label_tags import has_hidden_labels, read_labels
 from node.hospital.vault.data_keys import DataKeys
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, acts_for
 from node.ledger.contracts.protocol import version_in_force

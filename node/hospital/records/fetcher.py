@@ -33,7 +33,7 @@ from node.hospital.records.read_messages import (
     ReleasedKeys,
 )
 from node.hospital.vault.errors import VaultUnreachableError
-from node.ledger.contracts.access import releasing_members
+from node.ledger.contracts.access_decisions import releasing_members
 from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, acts_for, present_name
 from node.ledger.contracts.protocol import version_in_force
 

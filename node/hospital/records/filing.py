@@ -23,6 +23,7 @@ from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import BEGINNING_BYTES, RESOURCE_BYTES_MAX, Outline, can_be_read, resource_in
 from node.formats.fhir.patient_matching import Traits, numbers_named, numbers_of, patients_in, traits_of
 from node.hospital.member.threads import in_thread
+from node.hospital.records.chart_view import PatientFile
 from node.hospital.records.classification import ReviewedRecord, filed_by
 from node.hospital.records.filing_plan import (
     ADDING,
@@ -30,7 +31,6 @@ from node.hospital.records.filing_plan import (
     Delivery,
     FilingError,
     Obstacle,
-    PatientFile,
     Plan,
     Planner,
     Step,

@@ -24,9 +24,10 @@ from node.hospital.member.custodian import WithheldError
 from node.hospital.member.peer_service import PeerService, or_empty
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import unfinished_of
-from node.hospital.people.patient_index import PatientNames
+from node.hospital.people.demographics_store import PatientNames
 from node.hospital.records.held_records import HeldRecords, find_label_key
-from node.hospital.records.labels import CHAIN_LENGTH_MAX, read_labels, unread_tags
+from node.hospital.records.label_tags import read_labels, unread_tags
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.vault.data_keys import DataKeys
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, AccessEntry, Patient, RecordEntry

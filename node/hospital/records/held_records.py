@@ -41,7 +41,8 @@ from node.hospital.member.patient_worker import PatientFollower
 from node.hospital.member.peer_service import PeerService
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, unfinished_of
-from node.hospital.records.labels import CHAIN_LENGTH_MAX, group_tags, marks_to_cover, suspected_tags
+from node.hospital.records.label_tags import group_tags, marks_to_cover, suspected_tags
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.lost_exclusions import LostExclusions, Outline, has_returned
 from node.hospital.vault.data_keys import DataKeys
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError

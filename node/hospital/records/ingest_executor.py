@@ -17,18 +17,17 @@ from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.hospital.member.custodian import why_refused
 from node.hospital.member.threads import in_thread
+from node.hospital.records.chart_view import PLANNED, PatientFile
 from node.hospital.records.classification import UNRECOGNISED
+from node.hospital.records.fact_store import own_name
 from node.hospital.records.filing_plan import (
     ADDING,
     CORRECTING,
-    PLANNED,
     REPEATING,
     FilingError,
     Obstacle,
-    PatientFile,
     Plan,
     Step,
-    own_name,
     with_topics,
 )
 from node.hospital.records.identity_index import VersionFacts

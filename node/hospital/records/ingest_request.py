@@ -13,7 +13,8 @@ from node.hospital.member.custodian import CommitFeed
 from node.hospital.people.patient_index import PatientNumbers
 from node.hospital.records.chart_holds import Closures
 from node.hospital.records.classification import MisfiledRecords
-from node.hospital.records.filing_plan import Delivery, FilingError, KnownRecords, Obstacle
+from node.hospital.records.fact_store import KnownRecords
+from node.hospital.records.filing_plan import Delivery, FilingError, Obstacle
 from node.hospital.records.held_records import HeldRecords, RecordLinks
 from node.hospital.records.uploads import DepositedRecord, Deposits
 from storage.ledger import Ledger

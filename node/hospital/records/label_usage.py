@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
-from node.ledger.contracts.access import standing_consents
+from node.ledger.contracts.access_decisions import standing_consents
 from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for
 from node.ledger.contracts.policy import Request, difference
 from node.ledger.contracts.record_state import load_holders

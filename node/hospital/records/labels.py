@@ -67,7 +67,7 @@ from node.hospital.records.label_tags import (
 )
 from node.hospital.records.label_usage import find_bearers, find_rules, has_delegate_at, may_have_key, members_with_key
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.access import exclusions_naming
+from node.ledger.contracts.access_decisions import exclusions_naming
 from node.ledger.contracts.entries import MEMBERS, PEOPLE, MemberEntry, Patient, former_hospitals
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import acting_names, load_speaker, may_act

@@ -16,7 +16,7 @@ from node.hospital.records.held_records import HeldRecords
 from node.hospital.records.id_checks import is_of_other_resource
 from node.hospital.records.identity_index import StoredIndex
 from node.hospital.records.inspection import find_damage
-from node.hospital.records.labels import CHAIN_LENGTH_MAX
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.lost_exclusions import Outline, is_lost
 from node.hospital.records.record_identity import lasting_id
 from node.hospital.records.uploads import About

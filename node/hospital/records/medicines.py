@@ -8,7 +8,7 @@ from caretrace.keys.encryption import BlobError, SealError
 from node.formats.analysis.bundles import BundleEntry, insert_parts, inserted_medicine
 from node.formats.analysis.identity_keys import RECORD_URN, Facts, may_be_position
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json
-from node.hospital.records.filing_plan import PatientFile
+from node.hospital.records.chart_view import PatientFile
 from node.hospital.records.held_records import HeldRecords
 from node.hospital.records.record_identity import Document
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError

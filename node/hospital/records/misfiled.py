@@ -27,18 +27,14 @@ from node.formats.fhir.patient_matching import numbers_named
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import OtherFiles, has_exclusion
 from node.hospital.people.patient_index import Cause, RecordMove
+from node.hospital.records.chart_view import PatientFile
 from node.hospital.records.classification import Topics, spread
-from node.hospital.records.filing import Filing, FilingParts, Storing, facts_with_names, show_person
-from node.hospital.records.filing_plan import (
-    FilingError,
-    KnownRecords,
-    Obstacle,
-    PatientFile,
-    Plan,
-    plan_links,
-    with_topics,
-)
+from node.hospital.records.fact_store import KnownRecords
+from node.hospital.records.filing import Filing, show_person
+from node.hospital.records.filing_plan import FilingError, Obstacle, Plan, plan_links, with_topics
 from node.hospital.records.held_records import Link, RecordLinks, denied_records
+from node.hospital.records.ingest_executor import Storing, facts_with_names
+from node.hospital.records.ingest_request import FilingParts
 from node.hospital.records.medicines import lacking_medicine, stored_json
 from node.hospital.records.record_identity import (
     Decision,

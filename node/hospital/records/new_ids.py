@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
-from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.fact_store import KnownRecords
 from node.hospital.records.held_records import RecordLinks, load_links
 from node.hospital.records.uploads import copy_withdrawal
 

@@ -24,7 +24,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Follower
 from node.hospital.records.erasure import destroy, is_destroyed_at
 from node.hospital.records.identity_index import FACTS
-from node.hospital.records.labels import CHAIN_LENGTH_MAX
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.vault.data_keys import DataKeys
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
 from node.hospital.vault.store import synced_later

@@ -29,10 +29,10 @@ from node.hospital.people.protections import PROTECTED, Protections
 from node.hospital.people.unclaimed import OBJECTED, Objections
 from node.hospital.records.chart_holds import Closures
 from node.hospital.records.held_records import find_label_key
-from node.hospital.records.labels import read_labels, unread_tags
+from node.hospital.records.label_tags import read_labels, unread_tags
 from node.hospital.vault.data_keys import DataKeys
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
-from node.ledger.contracts.access import (
+from node.ledger.contracts.access_decisions import (
     about_record,
     decide_at_holder,
     decide_for_delegate,

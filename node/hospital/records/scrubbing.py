@@ -18,7 +18,7 @@ from caretrace.keys.encryption import SealError
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, registered_records
-from node.config import Home
+from node.home import Home
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Follower

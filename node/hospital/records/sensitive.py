@@ -5,7 +5,7 @@ from functools import partial
 
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
-from node.hospital.records.labels import CHAIN_LENGTH_MAX
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
 from node.ledger.contracts.policy import Aspects, RecordFacts
 from node.ledger.contracts.record_state import load_holders, load_known, load_versions

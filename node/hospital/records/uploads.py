@@ -41,7 +41,8 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.records.held_records import Details, find_label_key, pack_details, read_details, show_date
 from node.hospital.records.id_checks import new_blob_id
-from node.hospital.records.labels import Labels, group_tags, without_labels
+from node.hospital.records.label_tags import group_tags, without_labels
+from node.hospital.records.labels import Labels
 from node.hospital.records.registrations import Registration, Registrations, current_id
 from node.hospital.vault.data_keys import DataKey, DataKeys
 from node.hospital.vault.errors import VaultError, VaultFullError

@@ -12,7 +12,7 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.declaring import StateReader
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
-from node.hospital.records.labels import CHAIN_LENGTH_MAX
+from node.hospital.records.label_usage import CHAIN_LENGTH_MAX
 from node.hospital.records.release_policy import DAMAGED
 from node.hospital.research.criteria import age_band, facts_of, meets
 from node.hospital.research.deidentify import UNIT_PREFIX, Deidentifier, Resource

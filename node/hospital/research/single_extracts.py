@@ -10,7 +10,9 @@ from caretrace.protocol.study import Dates
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
 from node.hospital.member.peer_service import PeerService
-from node.hospital.records.access import KEY_REQUEST, KEY_TIMEOUT_S, Gatekeeper, KeyRequest, Reader
+from node.hospital.records.access import Gatekeeper
+from node.hospital.records.fetcher import Reader
+from node.hospital.records.read_messages import KEY_REQUEST, KEY_TIMEOUT_S, KeyRequest
 from node.hospital.research.encrypted_extracts import SEALED_BYTES_MAX, SingleView, seal_signed
 from node.hospital.research.study_records import StudyRecords
 from node.hospital.vault.errors import VaultUnreachableError

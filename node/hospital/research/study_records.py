@@ -11,7 +11,7 @@ from caretrace.protocol.study import Dates
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import WithheldError
-from node.hospital.people.patient_index import PatientNames
+from node.hospital.people.demographics_store import PatientNames
 from node.hospital.records.held_records import HeldRecords, KeptRecord
 from node.hospital.records.release_policy import DENIED, FROZEN, Clearance
 from node.hospital.research.deidentify import (
@@ -26,7 +26,8 @@ from node.hospital.research.deidentify import (
 from node.hospital.research.loinc_map import LoincMap, LoincMapError
 from node.hospital.research.private_topics import may_hide_a_topic
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
-from node.ledger.contracts.access import STUDY_PURPOSE, read_request, standing_consents
+from node.ledger.contracts.access import STUDY_PURPOSE
+from node.ledger.contracts.access_decisions import read_request, standing_consents
 from node.ledger.contracts.entries import RECORDS, STUDIES, RecordEntry
 from node.ledger.contracts.policy import RecordFacts, Request, decide
 from node.ledger.contracts.record_state import is_shut, load_holders, load_versions

@@ -4,7 +4,8 @@ from collections.abc import Callable
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
-from node.hospital.records.access import Gatekeeper, Reader
+from node.hospital.records.access import Gatekeeper
+from node.hospital.records.fetcher import Reader
 from node.hospital.research.export_lines import ExportLines
 from node.hospital.research.export_parts import ExportParts
 from node.hospital.research.exports import Exports

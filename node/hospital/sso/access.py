@@ -28,7 +28,9 @@ from node.hospital.ehr.unserved import gaps_of_unserved
 from node.hospital.member.batching import Gathering, all_at_once, both
 from node.hospital.member.custodian import WithheldError
 from node.hospital.member.threads import in_thread
-from node.hospital.records.access import NOT_LOGGED, CustodianUnreachableError, OpenedRead
+from node.hospital.records.access import NOT_LOGGED
+from node.hospital.records.fetcher import CustodianUnreachableError
+from node.hospital.records.read_messages import OpenedRead
 from node.hospital.records.record_search import Match, SearchRequest, Selection
 from node.hospital.services import Services, mark_own
 from node.hospital.sso.emergency import Emergencies
@@ -51,7 +53,7 @@ from node.hospital.sso.schemas import (
     typed,
 )
 from node.hospital.sso.tokens import ScopeError
-from node.ledger.contracts.access import why_withheld
+from node.ledger.contracts.access_decisions import why_withheld
 from node.ledger.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, AccessEntry, RecordEntry, present_name
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_kinds, load_versions

@@ -18,7 +18,8 @@ from joserfc.jwk import KeySet
 
 from caretrace.keys.certificates import CertificateError, read_certificates
 from node import http_client
-from node.config import GatewaySettings, Home, is_private_address
+from node.config import GatewaySettings, is_private_address
+from node.home import Home
 from node.hospital.sso.tokens import (
     BY_PERSON,
     Login,

@@ -15,7 +15,8 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 
-from node.config import ConfigError, Home, ProgramSettings
+from node.config import ConfigError, ProgramSettings
+from node.home import Home
 from node.hospital.sso.provider import KnownProvider, Proof
 from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, grants, is_scope
 from node.hospital.sso.tokens import (

@@ -3,7 +3,7 @@
 import shlex
 from pathlib import Path
 
-from node.config import Home
+from node.home import Home
 
 
 def missing_socket_folder(home: Home, socket: Path) -> tuple[str, str] | None:

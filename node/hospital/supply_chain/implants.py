@@ -32,7 +32,7 @@ from node.hospital.supply_chain.lot_stock import LotStock
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import Serials, Unit
 from node.hospital.supply_chain.stock import LotImplant, Pack, Recipient, StockStore, TradeError, check_expiry
-from node.ledger.contracts.access import standing_consents
+from node.ledger.contracts.access_decisions import standing_consents
 from node.ledger.contracts.entries import MEMBERS, acts_for
 from node.ledger.contracts.policy import Request, decide
 from node.ledger.contracts.protocol import version_in_force

@@ -21,7 +21,8 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.genesis import GenesisError, load_file
 from caretrace.protocol.ids import IdKind
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.hospital.vault.folder import PART
 from node.hospital.vault.mounts import mounts_of
 from storage.sqlite import damage_of, identity_of, number_in

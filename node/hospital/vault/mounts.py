@@ -16,7 +16,8 @@ from pathlib import Path
 from typing_extensions import override
 
 from caretrace.keys.private_file import write_private
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.hospital.vault.errors import DiskMissingError
 from node.hospital.vault.folder import FileWriter, Folder
 from storage.files import make_folder

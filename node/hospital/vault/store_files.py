@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from caretrace.keys.private_file import write_private
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.hospital.vault.errors import (
     DatabaseDamagedError,
     RowDamagedError,

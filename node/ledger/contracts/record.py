@@ -46,7 +46,7 @@ from caretrace.protocol.record import (
 )
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from caretrace.protocol.transaction import Transaction, derived_id, joint_ids
-from node.ledger.contracts.access import (
+from node.ledger.contracts.access_decisions import (
     about_record,
     decide_at_holder,
     decided_at_once,

@@ -19,7 +19,7 @@ from caretrace.protocol.study import (
     StudyCounted,
     split_names_clause,
 )
-from node.ledger.contracts.access import decide_for_study, read_request, standing_consents
+from node.ledger.contracts.access_decisions import decide_for_study, read_request, standing_consents
 from node.ledger.contracts.entries import (
     MEMBERS,
     PEOPLE,

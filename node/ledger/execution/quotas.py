@@ -29,11 +29,10 @@ from node.ledger.contracts.access import (
     EMERGENCY_DENIALS,
     MEMBER_DENIALS,
     MEMBER_EMERGENCY_DENIALS,
-    PROVISIONS_PER_MEMBER_MAX,
     Denials,
     load_denials,
-    standing_provision_count,
 )
+from node.ledger.contracts.access_decisions import PROVISIONS_PER_MEMBER_MAX, standing_provision_count
 from node.ledger.contracts.registry import RULES
 from node.ledger.contracts.rule import ConsentCheck, reads_of
 from node.ledger.contracts.signers import load_speaker

@@ -23,8 +23,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import LEAVE_OUT_OF_STUDY, REFUSALS
 from caretrace.protocol.study import EXPORT_ACTION, EXPORT_DETAIL, CohortPulled
 from caretrace.protocol.treatment import BY_TREATMENT, GROUNDS
-from node.ledger.contracts.access import (
-    STUDY_PURPOSE,
+from node.ledger.contracts.access import STUDY_PURPOSE
+from node.ledger.contracts.access_decisions import (
     about_record,
     decide_at_holder,
     decide_for_delegate,

@@ -15,7 +15,13 @@ from caretrace.protocol.study import split_names_clause
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.consent import StatedConsent, write_consent
 from node.formats.fhir.elements import Names
-from node.ledger.contracts.access import exclusions_of_grantor, read_request, spend, spent_consents, standing_consents
+from node.ledger.contracts.access_decisions import (
+    exclusions_of_grantor,
+    read_request,
+    spend,
+    spent_consents,
+    standing_consents,
+)
 from node.ledger.contracts.consent import (
     CARE_TEAM_LISTS,
     CARE_TEAMS,

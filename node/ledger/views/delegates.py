@@ -12,7 +12,7 @@ from typing_extensions import override
 from caretrace.protocol.block import Event, Outcome, single_outcomes
 from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Provision
 from caretrace.protocol.declaring import StateReader
-from node.ledger.contracts.access import decide_for_delegate, exclusions_naming
+from node.ledger.contracts.access_decisions import decide_for_delegate, exclusions_naming
 from node.ledger.contracts.entries import CONSENTS, RECORDS, ConsentEntry
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.signers import DELEGATES

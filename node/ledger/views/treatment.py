@@ -3,7 +3,7 @@
 from caretrace.answers.treatment import Treatment
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import DeclareTreatment
-from node.ledger.contracts.access import standing_consents
+from node.ledger.contracts.access_decisions import standing_consents
 from node.ledger.contracts.entries import MEMBER_NAMES, all_names
 from node.ledger.contracts.policy import (
     Request,

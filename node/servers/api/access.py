@@ -27,7 +27,8 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.custodian import Chunk, WithheldError
-from node.hospital.records.access import CustodianUnreachableError, OpenedRead, ReleasedKeys
+from node.hospital.records.fetcher import CustodianUnreachableError
+from node.hospital.records.read_messages import OpenedRead, ReleasedKeys
 from node.hospital.services import Services, made_by
 from node.ledger.contracts.entries import CUSTODIANS, RECORDS, present_name
 from node.ledger.views.access import SAME, show_access

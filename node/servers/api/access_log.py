@@ -34,15 +34,6 @@ from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from node.config import LogSource
 from node.formats.analysis.identity_keys import EVERYWHERE, Address, Facts
-from node.hospital.access_log.checkpoints import (
-    PAGE_LINES_MAX,
-    LinesQuery,
-    LogUnavailableError,
-    MemberLines,
-    ProofQuery,
-    SealsQuery,
-    ShownLine,
-)
 from node.hospital.access_log.days import zone_name
 from node.hospital.access_log.entries import (
     ACTIONS_SEEN,
@@ -77,6 +68,15 @@ from node.hospital.access_log.ingest import (
     clean,
     number_of,
     unplaced_text,
+)
+from node.hospital.access_log.patient_queries import (
+    PAGE_LINES_MAX,
+    LinesQuery,
+    LogUnavailableError,
+    MemberLines,
+    ProofQuery,
+    SealsQuery,
+    ShownLine,
 )
 from node.hospital.access_log.store import END_MS, LogError
 from node.hospital.access_log.summary import summarize

@@ -52,15 +52,11 @@ from node.servers.api.patient_index import NumberMoves, PatientNameRoutes, Patie
 from node.servers.api.people import Guardians, KeyBoxLists, People, StaffLists, WithoutKey
 from node.servers.api.pharmacy import PharmacyArrivals, PharmacyCounter, PharmacyNotices
 from node.servers.api.product import ACTS, Implants, Products
-from node.servers.api.record import (
-    Corrections,
-    FilingReview,
-    Holders,
-    Mixups,
-    NewRecords,
-    Records,
-    answer_filing_error,
-)
+from node.servers.api.record import Records
+from node.servers.api.record_corrections import Corrections
+from node.servers.api.record_erasure import Holders
+from node.servers.api.record_ingest import NewRecords, answer_filing_error
+from node.servers.api.record_review import FilingReview, Mixups
 from node.servers.api.responses import (
     JSON_TYPE,
     OCTETS,

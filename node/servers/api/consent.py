@@ -35,7 +35,7 @@ from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import METHODS
 from node.hospital.ehr.gap_messages import Question
 from node.hospital.member.threads import in_thread
-from node.hospital.records.access import WAITS, why_waits
+from node.hospital.records.delayed_release import WAITS, why_waits
 from node.hospital.records.labels import SEALED_RULE
 from node.hospital.records.sensitive import current_records, find_topics
 from node.hospital.services import Services, words_in
@@ -64,7 +64,7 @@ from node.servers.api.delegates import (
     seen_consents,
     withheld,
 )
-from node.servers.api.record import custody_problems
+from node.servers.api.record_ingest import custody_problems
 from node.servers.api.responses import (
     Before,
     BeforeNumber,

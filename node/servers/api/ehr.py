@@ -33,7 +33,7 @@ from node.hospital.services import Services
 from node.ledger.views.rendering import show_time_ms
 from node.servers.api.ledger import all_refused
 from node.servers.api.patient_index import known_patient
-from node.servers.api.record import custody_problems
+from node.servers.api.record_ingest import custody_problems
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_of, read_body, typed, words_of
 from node.servers.api.routes import BINARY, JSON, Reveals, route
 

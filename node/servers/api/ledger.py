@@ -36,9 +36,9 @@ from caretrace.protocol.transaction import (
     sign_body,
 )
 from caretrace.protocol.versions import FIRST_PROGRAMS, FORM, PROTOCOL_HEADER
-from node.hospital.access_log.checkpoints import LogReport
 from node.hospital.access_log.entries import Seal, verify_seal
 from node.hospital.access_log.store import LogError
+from node.hospital.access_log.verification import LogReport
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import NOT_CHECKED
 from node.hospital.records.held_records import Findings

@@ -49,7 +49,7 @@ from node.ledger.views.record import show_erasure
 from node.ledger.views.rendering import show_id, show_time_ms
 from node.servers.api import authorization
 from node.servers.api.delegates import limited_caller
-from node.servers.api.record import Corrections
+from node.servers.api.record_corrections import Corrections
 from node.servers.api.responses import ProblemError, hint_of, person, read_body, typed, words_of
 from node.servers.api.routes import JSON, OFFICER, OWN_FILES, Reveals, route
 from node.servers.api.staff_access_events import officer_of

@@ -82,7 +82,6 @@ from node.hospital.access_log.anomaly_rules import (
     plain_id,
 )
 from node.hospital.access_log.case_lists import CaseLists
-from node.hospital.access_log.checkpoints import NamePolicy
 from node.hospital.access_log.days import day_of, zone_name, zone_of
 from node.hospital.access_log.deliveries import Mistake, StoredDelivery
 from node.hospital.access_log.entries import Line, LogPage
@@ -104,6 +103,7 @@ from node.hospital.access_log.officer import (
     kind_of,
     points_of,
 )
+from node.hospital.access_log.patient_queries import NamePolicy
 from node.hospital.access_log.store import END_MS, Complaint, Visit
 from node.hospital.member.threads import in_thread
 from node.hospital.services import Services

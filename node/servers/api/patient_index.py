@@ -33,18 +33,12 @@ from caretrace.operations.patient_names import NameSearch, NameToForget, Numbers
 from node.formats.fhir.patient_matching import Demographics, birth_dates, demographics_of, one_line, traits_of
 from node.hospital.access_log.days import day_of, zone_name, zone_of
 from node.hospital.member.threads import in_thread
-from node.hospital.people import patient_index
-from node.hospital.people.patient_index import (
-    PATIENTS_MAX,
-    Cause,
-    Match,
-    NamedPatient,
-    SearchError,
-    SearchNote,
-    is_clinician,
-    plain_number,
-)
+from node.hospital.people import patient_search
+from node.hospital.people.demographics_store import NamedPatient, plain_number
+from node.hospital.people.patient_index import Cause
+from node.hospital.people.patient_search import PATIENTS_MAX, Match, SearchError, is_clinician
 from node.hospital.people.protections import marks_of_delivery
+from node.hospital.people.search_log import SearchNote
 from node.hospital.records.filing import require_same_person
 from node.hospital.records.misfiled import MoveWish, NumberMover
 from node.hospital.services import Services
@@ -54,7 +48,8 @@ from node.ledger.contracts.signers import is_unclaimed
 from node.ledger.views.rendering import chain, show_time_ms
 from node.servers.api import authorization
 from node.servers.api.authorization import Inquiry
-from node.servers.api.record import RECORDS_MAX, custody_problems
+from node.servers.api.record import RECORDS_MAX
+from node.servers.api.record_ingest import custody_problems
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_of, person, read_body
 from node.servers.api.routes import (
     DESK,
@@ -425,7 +420,7 @@ class PatientNameRoutes:
             if code := why_unfit(asked.caller.person, now_s, state) if asked else "identity.not_practitioner":
                 detail = "only somebody who may open an emergency can ask other hospitals"
                 raise ProblemError(403, code, detail, field="everywhere", hint=hint_of(code))
-        query = patient_index.Query(*map(one_line, (search.number, search.name, search.birth_date)))
+        query = patient_search.Query(*map(one_line, (search.number, search.name, search.birth_date)))
         try:
             found, silent = await self._search.find(query, who, everywhere=search.everywhere)
         except SearchError as error:

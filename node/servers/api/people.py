@@ -26,10 +26,10 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian, FinishRecovery
 from caretrace.protocol.transaction import BODY, decode_transaction, encode_envelope, sign_body
 from node.hospital.member.threads import in_thread
-from node.hospital.people import patient_index
+from node.hospital.people import emergency_links
 from node.hospital.people.devices import device_of
+from node.hospital.people.emergency_links import OpenedLink
 from node.hospital.people.key_backups import BoxUse, KeptBoxes, KeyBoxError
-from node.hospital.people.patient_index import OpenedLink
 from node.hospital.people.staff import StaffError, StaffList, find_by_name, has_words
 from node.hospital.people.unclaimed import NOT_CHECKED
 from node.hospital.services import Services
@@ -266,7 +266,7 @@ def _only_keys(shown: answers.Person) -> answers.Person:
 
 def links_of(services: Services, patient: bytes) -> Iterator[OpenedLink]:
     """Yield a patient's links, with the data that this member may know."""
-    return patient_index.links_of(services.custodian, services.ledger.state, patient)
+    return emergency_links.links_of(services.custodian, services.ledger.state, patient)
 
 
 # --- Guardians --------------------------------------------------------------------------------------------------------

@@ -24,7 +24,7 @@ from node.formats.fhir.relevance import Relevance
 from node.formats.fhir.search import FILED_BY
 from node.hospital.ehr.gap_messages import FRESH_KINDS, Question
 from node.hospital.ehr.unserved import gaps_of_unserved
-from node.hospital.records.access import ReleaseError
+from node.hospital.records.delayed_release import ReleaseError
 from node.hospital.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
 from node.hospital.services import Services, made_by, mark_own
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient

@@ -22,8 +22,9 @@ from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.custodian import outcome_of
 from node.hospital.member.threads import in_thread
-from node.hospital.records.filing import Entry, Filing, FilingResult, Wishes, note_loosening
+from node.hospital.records.filing import Filing, note_loosening
 from node.hospital.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, pair_file
+from node.hospital.records.ingest_request import Entry, FilingResult, Wishes
 from node.hospital.records.labels import LabelError, LabelKeyError
 from node.hospital.records.record_identity import How, Pairing
 from node.hospital.records.uploads import About, DepositError

@@ -18,7 +18,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
-from node.config import Config, GatewaySettings, Home
+from node.config import Config, GatewaySettings
+from node.home import Home
 from node.hospital.member.transaction_outbox import OwedCalls
 from node.hospital.services import Services
 from node.hospital.sso.access import JointReads, Reads, find_candidates

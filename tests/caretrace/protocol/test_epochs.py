@@ -114,7 +114,7 @@ def test_those_who_have_ceased_to_validate_can_add_no_link() -> None:
     result = replace(second.result, next_validators_hash=after.digest())
     forged = signed(EpochLink(header, result, second.certificate, after), replace(before, epoch=2))
 
-    with pytest.raises(EpochError, match="certificate does not hold"):
+    with pytest.raises(EpochError, match="certificate is invalid"):
         epochs.extend(forged)
 
 

@@ -126,7 +126,7 @@ def test_a_transaction_that_is_not_in_the_block_is_refused() -> None:
     receipt = good()
     header = replace(receipt.header, tx_root=list_tree.EMPTY_ROOT)
 
-    assert "does not stand in the block" in refused(certified(replace(receipt, header=header)))
+    assert "is not in the block" in refused(certified(replace(receipt, header=header)))
 
 
 @pytest.mark.parametrize("field", ["tx_index", "outcome_index"])

@@ -149,9 +149,9 @@ VALIDATORS = recovered().recovery.validators.validators
         ({"validators": with_validator("south", node_key=bytes(32))}, "two node keys of south"),
         ({"keys": ()}, "node key of south alone"),
         ({"keys": with_keys() * 2}, "not of distinct members"),
-        ({"keys": (*with_keys(), *with_keys(name="west"))}, "does not validate by it"),
-        ({"keys": with_keys(service_key=SMALL_ORDER)}, "not sound"),
-        ({"keys": with_keys(encryption_key=bytes(32))}, "not sound"),
+        ({"keys": (*with_keys(), *with_keys(name="west"))}, "not in its validator set"),
+        ({"keys": with_keys(service_key=SMALL_ORDER)}, "not secure"),
+        ({"keys": with_keys(encryption_key=bytes(32))}, "not secure"),
     ],
 )
 def test_a_statement_that_breaks_a_rule_opens_nothing_whoever_signs_it(changed: dict[str, object], why: str) -> None:
@@ -179,7 +179,7 @@ def test_it_builds_on_a_certified_block_of_the_epoch_that_it_ends() -> None:
         certificate=earlier.certificate,
     )
 
-    for wrong, why in ((uncertified, "certificate does not hold"), (of_epoch_0, "builds on no block of epoch 2")):
+    for wrong, why in ((uncertified, "certificate is invalid"), (of_epoch_0, "builds on no block of epoch 2")):
         with pytest.raises(EpochError, match=why):
             epochs.extend(wrong)
 

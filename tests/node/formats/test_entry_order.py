@@ -2,7 +2,7 @@
 
 import json
 
-from cli.commands.record.record_import import Resource
+from cli.commands.record.bundle_reader import Resource
 from node.formats.analysis.classification import Classification
 from node.formats.analysis.identity_keys import referred_first
 

@@ -6,7 +6,7 @@ from caretrace.protocol.members import Propose, Remove, Upgrade, VoteOn
 from caretrace.protocol.transaction import derived_id
 from node.hospital.backup.sets import BackupNote
 from node.ledger.contracts.members import PROPOSAL_MS
-from node.runtime.status import backup_duties, vote_duties
+from node.runtime.alerts import backup_duties, vote_duties
 from tests.support.small_ledger import of_member
 from tests.support.story import World
 

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from cli.home import running_pid
-from node.config import Home
+from node.home import Home
 from node.runtime.supervision import HomeInUseError, locked
 
 

@@ -17,7 +17,8 @@ import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import create_key_file, new_secrets
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.hospital.access_log.databases import month_of
 from node.hospital.access_log.entries import Line
 from node.hospital.access_log.login_journal import Proof, Signature, sealed_line
@@ -25,7 +26,7 @@ from node.hospital.backup.sets import write_note
 from node.hospital.ehr import smart
 from node.hospital.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
 from node.hospital.people.key_backups import KeyBoxStore
-from node.hospital.people.patient_index import SearchNote, SearchNotes
+from node.hospital.people.search_log import SearchNote, SearchNotes
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, Inventory, kind_of_file
 from node.hospital.vault.tombstones import TombstoneFile

@@ -11,7 +11,8 @@ import trio
 import trio.testing
 
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import Config, GatewaySettings, Home, SourceSettings
+from node.config import Config, GatewaySettings, SourceSettings
+from node.home import Home
 from node.hospital.sso.schemas import GatewayReport
 from node.runtime import login_watch
 from node.runtime.login_watch import GATEWAY_SILENT_S, LoginWatch
@@ -81,9 +82,9 @@ async def test_of_several_gateways_the_earliest_end_counts_until_it_is_renewed(
         await trio.sleep(GATEWAY_SILENT_S + 1)
         watch.note_report(renewed)
 
-        assert ["atna.pem ends at 1970-01-14" in each for each in before] == [True]
+        assert ["atna.pem expires at 1970-01-14" in each for each in before] == [True]
         assert list(watch.warnings(0)) == []
-        assert ["has ended" in each for each in watch.warnings(16 * DAY_S * 1000)] == [True]
+        assert ["expired" in each for each in watch.warnings(16 * DAY_S * 1000)] == [True]
 
 
 @pytest.mark.usefixtures("often")

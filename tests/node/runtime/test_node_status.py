@@ -16,7 +16,8 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.invite import Contact, Invite, load_invite
 from caretrace.protocol.versions import NEWEST
-from node.config import Config, Home
+from node.config import Config
+from node.home import Home
 from node.ledger.replication.chain import DivergedError
 from node.ledger.replication.peer_info import RivalRuns, Run
 from node.ledger.views.rendering import show_time_ms
@@ -191,7 +192,7 @@ async def test_without_its_vote_log_it_says_that_it_only_follows(tmp_path: Path)
     async with node_status_of_west(tmp_path, genesis) as node_status:
         first, *_ = node_status.why_not_ready()
 
-    assert first.startswith("it votes no more and only follows: the vote log was lost")
+    assert first.startswith("it is non-voting and only follows: the vote log was lost")
 
 
 async def test_a_node_is_not_ready_while_one_of_the_quorum_that_it_reaches_only_follows(
@@ -213,7 +214,7 @@ async def test_a_node_is_not_ready_while_one_of_the_quorum_that_it_reaches_only_
         node.close()
 
     assert quorum == {"have": 3, "need": 3}
-    assert [reason.partition(" for ")[0] for reason in reasons] == ["no block"]
+    assert [reason.partition(" for ")[0] for reason in reasons] == ["no block committed"]
 
 
 async def test_a_reached_validator_that_only_follows_does_not_count_for_the_quorum(tmp_path: Path) -> None:
@@ -229,12 +230,12 @@ async def test_a_reached_validator_that_only_follows_does_not_count_for_the_quor
         node_status_of_west(tmp_path / "west", genesis) as west,
     ):
         await until(lambda: as_json(west.status())["quorum"]["have"] == 2 and len(west.why_not_ready()) > 2)
-        await until(lambda: any("without a vote" in reason for reason in west.why_not_ready()))
+        await until(lambda: any("but non-voting" in reason for reason in west.why_not_ready()))
         reasons, of_east = west.why_not_ready(), as_json(east.status())["quorum"]
     north.close()
 
     assert "a quorum is 3 validators, and 2 vote" in reasons
-    assert "reached, but without a vote: east" in reasons
+    assert "connected, but non-voting: east" in reasons
     assert of_east == {"have": 2, "need": 3}
 
 
@@ -303,7 +304,7 @@ async def test_a_member_whose_key_was_replaced_says_that_it_is_refused(tmp_path:
         words, reasons = node_status.membership(), node_status.why_not_ready()
     east.close()
 
-    assert words.startswith("its node key is not the one that the ledger states: it follows and has no vote")
+    assert words.startswith("its node key is not the one that the ledger states, so it is non-voting")
     assert words in reasons
 
 

@@ -41,7 +41,7 @@ async def test_the_check_finds_an_entry_that_nobody_has_used(tmp_path: Path) -> 
 async def test_a_node_prepares_version_3_once_it_is_accepted_and_stops_when_it_has_begun(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("node.runtime.process._LOOK_EVERY_S", 0)
+    monkeypatch.setattr("node.runtime.process._POLL_EVERY_S", 0)
     caplog.set_level("INFO", "caretrace.state")
     council = Council(path=tmp_path / "ledger", version=2)
     state, upgrade = council.ledger.state, Upgrade(3, (council.time_ms // 60_000 + 2) * 60_000)

@@ -11,7 +11,7 @@ import plyvel
 import pytest
 
 from cli.running import last_ending
-from node.config import Home
+from node.home import Home
 from node.runtime.ledger import noting_read_errors
 from storage.database import DiskFailedError, DiskFullError, translate
 

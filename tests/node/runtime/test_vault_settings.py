@@ -2,7 +2,8 @@ from pathlib import Path
 
 import pytest
 
-from node.config import BucketSettings, Config, ConfigError, Home, parse_config
+from node.config import BucketSettings, Config, ConfigError, parse_config
+from node.home import Home
 from node.hospital.vault.errors import VaultUnreachableError
 from node.runtime.vaults import open_bucket
 from tests.support.object_store import ACCESS_KEY_ID, CREDENTIALS, SECRET_ACCESS_KEY
@@ -33,7 +34,7 @@ def test_a_bucket_is_opened_with_credentials_from_a_private_file_or_the_environm
     ("text", "mode", "why"),
     [
         (CREDENTIALS, 0o644, "mode 0600"),
-        (CREDENTIALS.replace('"', ""), 0o600, "no TOML"),
+        (CREDENTIALS.replace('"', ""), 0o600, "not a TOML file"),
         (CREDENTIALS.replace("secret_access_key", "secret"), 0o600, "secret_access_key"),
     ],
 )
@@ -57,7 +58,7 @@ def test_a_file_of_credentials_that_is_being_renewed_makes_the_vault_wait(tmp_pa
     bucket = open_bucket(Home(tmp_path), settings, {})
     write_credentials(tmp_path, "")
 
-    with pytest.raises(VaultUnreachableError, match="is no TOML"):
+    with pytest.raises(VaultUnreachableError, match="is not a TOML file"):
         bucket._versions.remove("record/")
 
 

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 import trio
 
-from node.runtime.status import VitalSigns
+from node.runtime.gauges import VitalSigns
 from tests.support.members import until
 
 

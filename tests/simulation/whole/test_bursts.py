@@ -38,7 +38,7 @@ def test_the_simulator_notices_full_blocks_and_a_timer_without_patience(
     engine: EngineName, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Replica, "patience", 1)
-    monkeypatch.setattr(driver, "BLOCK_CALLS_MIN", 2_000)
+    monkeypatch.setattr(driver, "BLOCK_TRANSACTIONS_MIN", 2_000)
 
     with pytest.raises(BaseExceptionGroup) as found:
         play(lambda burst: watch_burst(burst, VALIDATORS, 4_800), SLOW_CORES, engine)

@@ -19,7 +19,7 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.invite import INVITE_VERSION, Contact, Invite, sign_invite
 from caretrace.protocol.signatures import public_key_of
 from cli.home import NewHome, appoint, create_home
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.hospital.backup.backups import adopt, create, restore
 from node.hospital.backup.sets import Backups
 from node.hospital.vault.vault import Vault
@@ -95,7 +95,7 @@ def simulated(calendar: Calendar, names: tuple[str, ...], *, has_http: bool = Fa
     wires = KeyedWires(calendar, names, Weather())
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(wiring, "time", SimpleNamespace(time_ns=lambda: calendar.wall_ms() * 1_000_000))
-        patch.setattr(wiring, "Network", lambda name, seed, *_, **__: KeyedPort(name, seed, wires))
+        patch.setattr(wiring, "PeerNetwork", lambda name, seed, *_, **__: KeyedPort(name, seed, wires))
         if not has_http:
             patch.setattr(process, "_servers", lambda *_: ([], []))
         patch.setattr(process, "_handle_signals", _ignore_signals)

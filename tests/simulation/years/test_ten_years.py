@@ -12,7 +12,7 @@ tests/compatibility has the older ones. The seed fixes the story, but keys and n
 import pytest
 from msgspec.structs import replace
 
-from node.ledger.contracts import access
+from node.ledger.contracts import access_decisions
 from node.ledger.contracts.entries import present_name
 from node.runtime import adoptions
 from tests.simulation.whole.replay_whole import first_cause
@@ -35,13 +35,13 @@ def forget_data_keys(patch: pytest.MonkeyPatch) -> None:
 
 
 def let_old_staff_count_as_the_successors(patch: pytest.MonkeyPatch) -> None:
-    real = access.request_by
+    real = access_decisions.build_practitioner_request
 
     def request_by(state, *more, **named):
         asked = real(state, *more, **named)
         return replace(asked, member=present_name(asked.member, state), successors=())
 
-    patch.setattr(access, "request_by", request_by)
+    patch.setattr(access_decisions, "build_practitioner_request", request_by)
 
 
 @pytest.mark.parametrize(

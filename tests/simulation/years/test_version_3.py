@@ -26,7 +26,7 @@ from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.members import AssignPrefix, SetTreating, Succeed, Upgrade
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from cli.main import caretrace
-from node.config import load_config
+from node.home import load_config
 from node.hospital.records.uploads import About
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.log_checkpoints import SEALS

@@ -20,15 +20,11 @@ from caretrace.protocol.gs1 import Gs1Error
 from caretrace.protocol.product import LotRecalled
 from node.hospital.supply_chain.epcis.comparison import (
     OBSERVED_WORDS,
-    RECEIVING,
     Contents,
-    LaterShipments,
     LedgerParts,
     Observed,
     UnprovenError,
     makes_packs,
-    quantities_of,
-    step_of,
 )
 from node.hospital.supply_chain.epcis.document import Document, read_event
 from node.hospital.supply_chain.epcis.model import (
@@ -42,15 +38,10 @@ from node.hospital.supply_chain.epcis.model import (
     plain_id,
     things_of,
 )
-from node.hospital.supply_chain.epcis.operations import (
-    Acts,
-    OtherEvents,
-    RemadePacks,
-    SharedAnswers,
-    Transformations,
-    used_first,
-)
+from node.hospital.supply_chain.epcis.operations import Acts, OtherEvents, SharedAnswers
+from node.hospital.supply_chain.epcis.parsing import RECEIVING, LaterShipments, quantities_of, step_of
 from node.hospital.supply_chain.epcis.store import CapturedEvent, EventStore, Key, NewEvent, StoreFullError
+from node.hospital.supply_chain.epcis.transformations import RemadePacks, Transformations, used_first
 from node.hospital.supply_chain.sending import Settlement, Submission
 from node.hospital.supply_chain.stock import TradeError
 from node.hospital.supply_chain.wiring import SupplyChain

@@ -22,27 +22,12 @@ from caretrace.protocol.gs1 import Gs1Error
 from caretrace.protocol.product import Ending, Level, Reason, lot_id
 from caretrace.protocol.product_state import LOTS
 from node.hospital.supply_chain.epcis.comparison import (
-    GIVING,
-    RECEIVING,
-    SHIPPING,
     TOLD_PAUSE_S,
     TOLD_TRIES,
-    Condition,
     Conditions,
-    LotFields,
-    NamedGoods,
     Origin,
     PartnersActs,
-    Shipment,
     UnprovenError,
-    condition_of,
-    count_of,
-    is_ending,
-    last_second,
-    lot_fields,
-    lots_in,
-    named,
-    step_of,
 )
 from node.hospital.supply_chain.epcis.model import (
     PREFIXES,
@@ -57,6 +42,23 @@ from node.hospital.supply_chain.epcis.model import (
     TransformationEvent,
     Uri,
     expanded,
+)
+from node.hospital.supply_chain.epcis.parsing import (
+    GIVING,
+    RECEIVING,
+    SHIPPING,
+    Condition,
+    LotFields,
+    NamedGoods,
+    Shipment,
+    condition_of,
+    count_of,
+    is_ending,
+    last_second,
+    lot_fields,
+    lots_in,
+    named,
+    step_of,
 )
 from node.hospital.supply_chain.epcis.quantities import Counts, Quantities, counts_in
 from node.hospital.supply_chain.operations import Agreement

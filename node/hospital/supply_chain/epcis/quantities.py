@@ -10,18 +10,9 @@ import trio
 
 from caretrace.protocol.product import SERIES_UNITS_MAX, lot_id
 from caretrace.protocol.product_state import HOLDINGS, LOTS, HoldingEntry, unit_count
-from node.hospital.supply_chain.epcis.comparison import (
-    RECEIVING,
-    SHIPPING,
-    TOLD_PAUSE_S,
-    TOLD_TRIES,
-    Origin,
-    UnprovenError,
-    count_of,
-    last_second,
-    step_of,
-)
+from node.hospital.supply_chain.epcis.comparison import TOLD_PAUSE_S, TOLD_TRIES, Origin, UnprovenError
 from node.hospital.supply_chain.epcis.model import AnyEvent, Quantity, identifiers, milliseconds
+from node.hospital.supply_chain.epcis.parsing import RECEIVING, SHIPPING, count_of, last_second, step_of
 from node.hospital.supply_chain.lot_stock import Preference
 from node.hospital.supply_chain.operations import Lot
 from node.hospital.supply_chain.sending import Submission

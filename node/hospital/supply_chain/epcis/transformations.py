@@ -10,18 +10,14 @@ import trio
 from caretrace.protocol.barcodes import digital_link
 from caretrace.protocol.product import Level, LotRecalled, lot_id
 from caretrace.protocol.product_state import LOTS, SERIES
-from node.hospital.supply_chain.epcis.comparison import (
-    Conditions,
-    Origin,
-    lots_in,
-    named,
-)
+from node.hospital.supply_chain.epcis.comparison import Conditions, Origin
 from node.hospital.supply_chain.epcis.model import (
     Json,
     TransformationEvent,
     canonical_uri,
     identifiers,
 )
+from node.hospital.supply_chain.epcis.parsing import lots_in, named
 from node.hospital.supply_chain.epcis.quantities import counts_in
 from node.hospital.supply_chain.epcis.store import EventStore, StoreFullError
 from node.hospital.supply_chain.operations import Lot

@@ -10,8 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.config import Home
+from node.home import Home
 from node.hospital.access_log import databases, patients
+from node.hospital.access_log.anomaly_rules import Scope
 from node.hospital.access_log.checkpoints import OwnLog
 from node.hospital.access_log.cipher import DAMAGED
 from node.hospital.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
@@ -107,7 +108,8 @@ def test_a_patient_who_is_forgotten_before_the_encryption_does_not_return_with_i
         while log.encrypt_some("people.db"):
             pass
 
-        assert {each.patient for each in log.lines_by("planted-nurse").lines} == {"", *planted_log.PATIENTS[1:]}
+        with log.reading(Scope()) as reader:
+            assert {patient for _, patient, _ in reader.patients(bool)} == {"", *planted_log.PATIENTS[1:]}
         assert log.complaint("planted 7") is None
 
 
@@ -118,7 +120,7 @@ def test_a_damaged_text_is_shown_as_such_and_fails_the_check_of_its_seal(tmp_pat
         file.execute("UPDATE lines SET what = randomblob(48) WHERE time_ms = ?", (NOW,))
 
     with started(tmp_path) as (log, _):
-        assert log.lines_by("planted-nurse").lines[-1].line.what == DAMAGED
+        assert log.lines_of(planted_log.PATIENTS).lines[-1].line.what == DAMAGED
         assert [*log.inspect(2, lambda _: None, lambda *_: None).changed] == [0]
 
 

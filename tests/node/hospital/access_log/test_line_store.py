@@ -12,6 +12,7 @@ from nacl.public import PrivateKey
 from trio.testing import MockClock
 
 from node.hospital.access_log import expiry
+from node.hospital.access_log.anomaly_rules import Scope
 from node.hospital.access_log.checkpoints import OwnLog
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import LogError, Staff
@@ -58,14 +59,13 @@ def test_pages_have_the_lines_of_several_numbers_by_their_time_and_not_by_their_
     assert pages[-1].lines[0].patient == "|17"
 
 
-def test_the_lines_of_one_member_of_staff_in_a_period_name_their_patients(log: OwnLog) -> None:
+def test_entries_of_a_period_have_roles_and_staff_have_their_newest_names(log: OwnLog) -> None:
     log.take([look(NOW + n, f"mrn|{n}", role="nurse") for n in range(4)] + [look(NOW + 1, who="eva", name="")], NOW)
     log.take([look(NOW + 9, name="Nils Dahl")], NOW)
 
-    lines = log.lines_by("nils", from_ms=NOW + 1, until_ms=NOW + 3).lines
+    lines = log.lines_of([f"mrn|{n}" for n in range(4)], from_ms=NOW + 2, until_ms=NOW + 3).lines
 
-    assert [(each.patient, each.role) for each in lines] == [("mrn|2", "nurse"), ("mrn|1", "nurse")]
-    assert log.lines_by("nils", source="pacs").lines == []
+    assert [(each.patient, each.role) for each in lines] == [("mrn|2", "nurse")]
     assert log.staff() == [Staff("eva", "", "", "ehr"), Staff("nils", "Nils Dahl", "nurse", "ehr")]
 
 
@@ -74,7 +74,8 @@ def test_a_forgotten_number_is_in_no_file_and_its_lines_belong_to_nobody(log: Ow
 
     assert log.forget(["mrn|forget-me", "unknown"]) == 1
 
-    assert [each.patient for each in log.lines_by("nils").lines] == ["mrn|1", ""]
+    with log.reading(Scope()) as reader:
+        assert sorted(patient for _, patient, _ in reader.patients(bool)) == ["", "mrn|1"]
     assert not any(b"forget-me" in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
     assert log.prepare(0, NOW).number == 0
 

@@ -21,8 +21,9 @@ from caretrace.protocol.people import Delegate
 from caretrace.protocol.receipt import Proven, verify_receipt
 from cli.access_log import show_repeats
 from node.hospital.access_log import checkpoints
-from node.hospital.access_log.checkpoints import LogReport, Sealer
+from node.hospital.access_log.checkpoints import Sealer
 from node.hospital.access_log.entries import CheckedLog, Line, LogMismatchError, LogPage, check_log, verify_seal
+from node.hospital.access_log.verification import LogReport
 from node.ledger.contracts.log_checkpoints import SEALS
 from tests.support.hospitals import BEN, PIA, Hospitals, refusal_of
 from tests.support.live_node import MemberNode, all_is_done

@@ -22,7 +22,7 @@ from time import sleep
 
 from pyrage import x25519
 
-from node.config import Home
+from node.home import Home
 from node.hospital.backup.backups import TIME_FORMAT
 from node.hospital.backup.sets import Backups
 from node.hospital.vault.folder import BlobFolder, Folder

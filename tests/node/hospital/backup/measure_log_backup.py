@@ -13,7 +13,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from time import process_time
 
-from node.config import Home
+from node.home import Home
 from node.hospital.access_log.databases import MONTH_SCHEMA
 from node.hospital.backup.backups import restore
 from node.hospital.backup.sets import Backups

@@ -19,9 +19,9 @@ from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import sign
 from cli.home import NewHome, create_home
-from node.config import Home, load_config
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.patient_matching import Demographics
+from node.home import Home, load_config
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.login_journal import unseal_journals
 from node.hospital.access_log.store import Complaint
@@ -29,9 +29,9 @@ from node.hospital.backup.backups import AdoptedBackup, adopt, create
 from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, Backups
 from node.hospital.mail.mailer import Mailbox, MailStore, Progress, Subscriber
 from node.hospital.member.custodian import payer_for
-from node.hospital.people import patient_index, unclaimed
+from node.hospital.people import demographics_store, patient_index, unclaimed
+from node.hospital.people.demographics_store import PatientNames
 from node.hospital.people.key_backups import BoxList, KeyBox
-from node.hospital.people.patient_index import PatientNames
 from node.hospital.people.unclaimed import IdentityCheck, Objection
 from node.hospital.records.held_records import load_links
 from node.hospital.records.patient_transfers import Newcomers
@@ -141,7 +141,7 @@ class Merger(Hospitals):
 
 @pytest.fixture
 def merger(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Merger]:
-    monkeypatch.setattr(patient_index, "_FIRST_BIRTH", patient_index.date(2026, 1, 1))
+    monkeypatch.setattr(demographics_store, "_FIRST_BIRTH", demographics_store.date(2026, 1, 1))
     made = Merger(tmp_path, getattr(request, "param", 3))
     yield made
     made.chain.close()
@@ -219,8 +219,8 @@ async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_ke
     merger.vote()
     merger.adopt()
     with monkeypatch.context() as patch:
-        patch.setattr("node.runtime.adoptions._Adoption.take_in", fail)
-        assert "cannot be taken in" in "".join(await merger.take_in())
+        patch.setattr("node.runtime.adoptions._Adoption.import_backup", fail)
+        assert "cannot be imported" in "".join(await merger.take_in())
     assert not is_confirmed()
 
     assert await merger.take_in() == []

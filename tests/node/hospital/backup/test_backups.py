@@ -12,8 +12,8 @@ import pytest
 from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFileError, load_key_file
-from node.config import Home
 from node.formats.fhir.patient_matching import Demographics
+from node.home import Home
 from node.hospital.access_log.checkpoints import OwnLog
 from node.hospital.access_log.entries import Line
 from node.hospital.backup.archive import unpack
@@ -21,8 +21,10 @@ from node.hospital.backup.backups import restore
 from node.hospital.backup.encryption import seal
 from node.hospital.backup.sets import BackupError, move_restored_log
 from node.hospital.member.custodian import Custodian
+from node.hospital.people.demographics_store import PatientNames
 from node.hospital.people.key_backups import KeyBoxStore
-from node.hospital.people.patient_index import PatientNames, PatientNumbers, SearchNote, SearchNotes
+from node.hospital.people.patient_index import PatientNumbers
+from node.hospital.people.search_log import SearchNote, SearchNotes
 from node.hospital.vault.folder import Folder
 from node.hospital.vault.small_files import transaction
 from node.hospital.vault.vault import STORED_PIECE_BYTES, Vault

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.hospital.backup import mirror, shared_files
 from node.hospital.backup.backups import CreatedBackup, create, restore_file
 from node.hospital.backup.packing import PAGE_BYTES, apply_changes

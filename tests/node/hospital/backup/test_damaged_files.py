@@ -9,7 +9,7 @@ import pytest
 
 from caretrace.keys.keyfile import create_key_file, new_secrets
 from caretrace.protocol.ids import IdKind
-from node.config import Home, load_config
+from node.home import Home, load_config
 from node.hospital.backup.backups import restore_file
 from node.hospital.backup.sets import BackupError
 from node.hospital.backup.store_copy import _Rows

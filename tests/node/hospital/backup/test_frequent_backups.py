@@ -9,12 +9,13 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from node.config import ConfigError, Home, load_config
+from node.config import ConfigError
+from node.home import Home, load_config
 from node.hospital.backup import store_copy
 from node.hospital.backup.backups import TIME_FORMAT, thinned_out
 from node.hospital.backup.sets import BackupNote, read_note
+from node.runtime.alerts import backup_duties
 from node.runtime.scheduled_backups import OwnBackups
-from node.runtime.status import backup_duties
 from tests.support.backed_up import Hospital
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import founded

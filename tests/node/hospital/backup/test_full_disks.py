@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from node.config import Home
+from node.home import Home
 from node.hospital.backup.sets import BackupError, Backups, BackupSet
 from node.hospital.records.erasure import destroy
 from node.hospital.vault.errors import VaultFullError

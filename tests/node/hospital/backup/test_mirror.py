@@ -9,7 +9,8 @@ from pathlib import Path
 import obstore
 import pytest
 
-from node.config import BucketSettings, Home, load_config
+from node.config import BucketSettings
+from node.home import Home, load_config
 from node.hospital.backup.mirror import download, upload
 from node.hospital.backup.sets import BackupError, Backups, read_note
 from node.hospital.vault.bucket import Bucket

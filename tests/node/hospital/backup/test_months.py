@@ -10,7 +10,7 @@ import pytest
 from pyrage import x25519
 
 from caretrace.keys.keyfile import load_key_file
-from node.config import Home
+from node.home import Home
 from node.hospital.access_log.checkpoints import OwnLog
 from node.hospital.access_log.entries import Line
 from node.hospital.backup import archive, snapshots
@@ -84,7 +84,7 @@ def test_unchanged_months_are_not_read_again_and_outlive_their_first_backup(
 ) -> None:
     first, months = north.back_up(), sealed_months(north)
     copied, real = list[str](), snapshots.damage_of
-    monkeypatch.setattr(snapshots, "damage_of", lambda copy: copied.append(copy.name) or real(copy))
+    monkeypatch.setattr(snapshots, "find_corruption", lambda copy: copied.append(copy.name) or real(copy))
     with log_of(north.home) as log:
         # A running node opens old months to read them.
         assert len(log.page("pia").waiting) == 3

@@ -10,7 +10,7 @@ from threading import Event
 import pyrage
 import pytest
 
-from node.config import Home
+from node.home import Home
 from node.hospital.backup import store_copy
 from node.hospital.vault.errors import StoreMismatchError
 from node.hospital.vault.folder import BlobFolder, Folder

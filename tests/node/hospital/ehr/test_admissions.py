@@ -207,9 +207,9 @@ async def test_messages_are_read_as_systems_write_them(town, text, encoding):
     ("text", "words"),
     [
         (message("ADT^A01", UNA.replace(OWN, "^^^OTHER^MR")), "mllp_authority"),
-        (message("ADT^A01", UNA.replace(OWN, "^^^^SS")), "no number of this hospital"),
+        (message("ADT^A01", UNA.replace(OWN, "^^^^SS")), "no MRN of this hospital"),
         (message("ADT^A01", UNA.replace("^MR", "^AN")), "mllp_number_types"),
-        (message("ADT^A01", UNA.replace("5007", "UNKNOWN")), "no number of this hospital"),
+        (message("ADT^A01", UNA.replace("5007", "UNKNOWN")), "no MRN of this hospital"),
         (message("ADT^A01", UNA.replace("19510209", "")), "birth date"),
         (message("ADT^A01", UNA.replace("5007", "4711")), "with another"),
         (message("ADT^A01", UNA, header="T|2.5"), "training"),
@@ -333,7 +333,7 @@ async def test_a_message_that_is_too_large_is_refused_and_the_connection_goes_on
         (("192.0.2.0/24",), b"\x0b" + message("ADT^A01", UNA).encode() + b"\x1c\r", "mllp_senders"),
         ((), b"\x16\x03\x01", "0x0b"),
         ((), b"\x0b" + b"x" * 2000, "more than"),
-        ((), b"\x0bMSH|", "not sent to its end"),
+        ((), b"\x0bMSH|", "is incomplete"),
     ],
 )
 async def test_a_sender_that_is_not_listed_or_breaks_the_framing_is_disconnected(

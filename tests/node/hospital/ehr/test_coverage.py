@@ -231,10 +231,10 @@ async def test_a_file_whose_number_is_lost_or_damaged_does_not_look_complete(tow
     def damaged(_):
         raise DataKeyDamagedError("one bit")
 
-    monkeypatch.setattr(town.north.patient_numbers, "numbers_of", lambda _: [])
+    monkeypatch.setattr(town.north.patient_numbers, "mrns_of", lambda _: [])
     assert await lacks(town.north, OWN) == [("identity", [])]
 
-    monkeypatch.setattr(town.north.patient_numbers, "numbers_of", damaged)
+    monkeypatch.setattr(town.north.patient_numbers, "mrns_of", damaged)
     assert await lacks(town.north, OWN) == [("unreachable", [])]
 
 

@@ -7,7 +7,8 @@ from email.utils import formatdate
 
 import pytest
 
-from node.config import ConfigError, Home, SourceSettings, parse_config
+from node.config import ConfigError, SourceSettings, parse_config
+from node.home import Home
 from node.hospital.ehr.ehr import Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
 from node.hospital.ehr.smart import create_keys, load_keys, public_keys
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
@@ -132,7 +133,7 @@ def test_it_waits_ever_longer_if_the_ehr_names_no_time_and_sends_nothing_during_
         (bundle(outcome(0, "too many")[2]), "incomplete: too many"),
         (bundle({"resourceType": "Condition"}), "without a valid id"),
         (bundle({"resourceType": "Condition", "id": "../Patient/2"}), "without a valid id"),
-        (bundle(link=[{"relation": "next", "url": f"{SEARCH}&_count=200"}]), "circle"),
+        (bundle(link=[{"relation": "next", "url": f"{SEARCH}&_count=200"}]), "form a loop"),
         (bundle(meta={"security": [{"code": "REDACTED"}]}), "redacted"),
         (noted("warning", "suppressed", diagnostics="Not these"), "incomplete: Not these"),
         (noted("information", "suppressed"), "incomplete: suppressed"),
@@ -156,7 +157,7 @@ def test_a_search_says_why_it_may_lack_something(client, server, answer, words):
     [
         ((200, {"Content-Type": "text/html"}, b"<html>Log in</html>"), "not a Bundle in JSON"),
         ((200, {}, outcome(0, "maintenance")[2]), "OperationOutcome: maintenance"),
-        ((200, {"Content-Length": "999"}, b'{"resourceType": "Bundle"}'), "cut short"),
+        ((200, {"Content-Length": "999"}, b'{"resourceType": "Bundle"}'), "truncated"),
     ],
 )
 def test_an_answer_that_is_no_whole_result_is_an_error_and_never_an_empty_result(client, server, answer, words):

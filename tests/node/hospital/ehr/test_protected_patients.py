@@ -9,7 +9,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.people.patient_index import Query
+from node.hospital.people.patient_search import Query
 from tests.support.ehr_town import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.logged_in import LABORATORY

@@ -9,7 +9,8 @@ import trio
 from caretrace.protocol.consent import Exclude, Grant, Provision
 from node.formats.fhir.patient_matching import traits_of
 from node.hospital.ehr.workers import FILES_AT_ONCE
-from node.hospital.people.patient_index import DESK_SYSTEM, Cause, Query, SearchError
+from node.hospital.people.patient_index import DESK_SYSTEM, Cause
+from node.hospital.people.patient_search import Query, SearchError
 from node.hospital.people.unclaimed import Objection
 from tests.support.ehr_town import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
@@ -449,7 +450,7 @@ async def test_a_patient_of_the_ehr_without_a_usable_number_does_not_count_as_no
     town.ehr.put(patient("p9", "", "Ohne", "Nora") | {"identifier": numbers})
 
     assert (await unconscious("Nora Ohne"), await unconscious("Nina Niemand")) == (([], True), ([], False))
-    assert "no number of patient_number_system" in caplog.text
+    assert "no MRN in patient_number_system" in caplog.text
 
 
 async def test_an_emergency_at_the_own_hospital_finds_the_patient_by_the_number_alone(town, unconscious):

@@ -4,13 +4,14 @@ import shutil
 
 import pytest
 
-from node.config import Home, SourceSettings
+from node.config import SourceSettings
+from node.home import Home
 from node.hospital.ehr.checks import check_emergency, check_file
 from node.hospital.ehr.demographic_search import find_by_birth
 from node.hospital.ehr.ehr import Ehr
 from node.hospital.ehr.patients import find_by_numbers
 from node.hospital.ehr.smart import create_keys, load_keys, public_keys
-from node.hospital.people.patient_index import Query
+from node.hospital.people.patient_search import Query
 from tests.support.ehr_town import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from node.config import ConfigError, Home, MailSettings, parse_config
+from node.config import ConfigError, MailSettings, parse_config
+from node.home import Home
 from node.hospital.mail.messages import MailError, MailServer, Message, parse_address, readable_address
 from tests.support.smtp_server import SmtpServer
 from tests.support.tls_front import make_certificate

@@ -17,7 +17,7 @@ from caretrace.protocol.people import ChooseMember, LinkIdentity
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.transaction import decode_transaction
-from node.config import Home
+from node.home import Home
 from node.hospital.access_log.expiry import LogExpiry
 from node.hospital.backup.sets import restored_file
 from node.hospital.member.patient_worker import PatientFollower
@@ -27,7 +27,7 @@ from node.hospital.messages.store import Details
 from node.hospital.people.key_backups import KeyBoxStore
 from node.hospital.people.patient_index import Cause
 from node.hospital.records.held_records import load_links
-from node.hospital.records.labels import LANDING_S
+from node.hospital.records.label_keys import LANDING_S
 from node.hospital.records.patient_transfers import Newcomers
 from node.hospital.records.scrubbing import Sampling
 from node.hospital.records.store_maintenance import StaleKeys, StoreMigration

@@ -14,10 +14,10 @@ from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import Complaint
 from node.hospital.backup.backups import restore
 from node.hospital.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
-from node.hospital.people import patient_erasure, patient_index, tombstone_exchange
+from node.hospital.people import demographics_store, patient_erasure, tombstone_exchange
 from node.hospital.people.key_backups import KeyBoxStore
 from node.hospital.people.patient_erasure import ForgetResult
-from node.hospital.people.patient_index import Query
+from node.hospital.people.patient_search import Query
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.hospital.vault.rows import kind_of
 from node.hospital.vault.tombstones import TombstoneFile
@@ -93,7 +93,7 @@ class Town(Merger):
 
 @pytest.fixture
 def town(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Town]:
-    monkeypatch.setattr(patient_index, "_FIRST_BIRTH", date(1950, 1, 1))
+    monkeypatch.setattr(demographics_store, "_FIRST_BIRTH", date(1950, 1, 1))
     made = Town(tmp_path)
     yield made
     made.chain.close()

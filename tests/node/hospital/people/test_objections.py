@@ -14,7 +14,7 @@ from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import WithheldError
 from node.hospital.people.patient_index import Cause
 from node.hospital.people.unclaimed import Objection
-from node.hospital.records.access import KeyRequest
+from node.hospital.records.read_messages import KeyRequest
 from node.hospital.records.uploads import About
 from node.hospital.vault.tombstones import FILE
 from node.ledger.contracts.entries import PEOPLE

@@ -66,7 +66,7 @@ async def test_names_and_birth_dates_are_stored_only_as_keyed_digests(
     north: MemberNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     numbers, stored, keep = ["urn:oid:2.999.1|N-1"], list[bytes](), north.data_keys.keep_known
-    monkeypatch.setattr(north.data_keys, "keep_known", lambda name, value: (stored.append(value), keep(name, value)))
+    monkeypatch.setattr(north.data_keys, "put_value", lambda name, value: (stored.append(value), keep(name, value)))
     await north.patient_numbers.link(PIA.key, numbers)
     await north.patient_numbers.learn(PIA.key, numbers, traits_of([person("N-1")]))
 

@@ -11,9 +11,9 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import WithheldError
 from node.hospital.people.patient_index import Cause
-from node.hospital.records.access import KeyRequest
 from node.hospital.records.chart_holds import CLOSURES_SERVICE, ClosureExchange
 from node.hospital.records.copies import CopyError
+from node.hospital.records.read_messages import KeyRequest
 from node.hospital.records.uploads import About
 from node.hospital.vault.store import SecretRows
 from tests.support.hospitals import content_of

@@ -8,9 +8,9 @@ import pytest
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import Address, Facts
 from node.hospital.records import identity_index
-from node.hospital.records.filing import _pieces_of
-from node.hospital.records.filing_plan import KnownRecords
+from node.hospital.records.fact_store import KnownRecords
 from node.hospital.records.identity_index import VersionFacts
+from node.hospital.records.ingest_request import as_chunks
 from node.hospital.records.uploads import About
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.migration import unpack
@@ -47,7 +47,7 @@ class File:
             self.name(record, name)
 
         about = About(patient=PIA.key, categories=("laboratory",))
-        return (await self.node.deposits.take(_pieces_of(b"result"), about, remember=remember)).record
+        return (await self.node.deposits.take(as_chunks(b"result"), about, remember=remember)).record
 
     def check(self) -> None:
         index = self.known.index_of(PIA.key)
@@ -107,12 +107,12 @@ async def test_a_lost_page_is_built_again(file: File, page: bytes | None, caplog
     file.check()
     file.restart()
     file.check()
-    assert caplog.text.count("is built again") == 1
+    assert caplog.text.count("is being rebuilt") == 1
 
 
 async def test_an_index_from_a_backup_or_from_before_an_adoption_is_not_used(file: File, monkeypatch) -> None:
     with monkeypatch.context() as of_older_release:
-        of_older_release.setattr(identity_index.StoredIndex, "note_change", lambda *_: None)
+        of_older_release.setattr(identity_index.StoredIndex, "mark_changed", lambda *_: None)
         file.name(next(iter(file.names)), NAMES[-1])
 
     file.known.read_again()

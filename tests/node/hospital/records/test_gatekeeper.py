@@ -12,8 +12,9 @@ from caretrace.protocol.consent import Period, Revoke
 from caretrace.protocol.record import HoldRecord, RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal, WithheldError
-from node.hospital.records.access import CONTENT_ANSWER, KEY_ANSWER, CustodianUnreachableError, KeyRequest
 from node.hospital.records.copies import CopyError
+from node.hospital.records.fetcher import CustodianUnreachableError
+from node.hospital.records.read_messages import CONTENT_ANSWER, KEY_ANSWER, KeyRequest
 from node.hospital.records.uploads import About
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, refusal_of
 from tests.support.provisions import provision

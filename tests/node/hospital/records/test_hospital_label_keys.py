@@ -19,22 +19,13 @@ from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import KeyRequest
-from node.hospital.records.filing_plan import PatientFile
-from node.hospital.records.labels import (
-    LABEL_ANSWER,
-    TAGS_PER_LABEL,
-    LabelKeyError,
-    LabelRequest,
-    group_tags,
-    hospital_key,
-    is_hospital_key,
-    key_numbers,
-    mark_of,
-    tags_of,
-)
+from node.hospital.records.chart_view import PatientFile
+from node.hospital.records.label_rules import key_numbers
+from node.hospital.records.label_tags import TAGS_PER_LABEL, group_tags, hospital_key, is_hospital_key, mark_of, tags_of
+from node.hospital.records.labels import LABEL_ANSWER, LabelKeyError, LabelRequest
+from node.hospital.records.read_messages import KeyRequest
 from node.hospital.records.uploads import About
-from node.ledger.contracts.access import read_request, standing_consents
+from node.ledger.contracts.access_decisions import read_request, standing_consents
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.policy import EMERGENCY, decide_as_holder
 from node.ledger.views.access import Treatment

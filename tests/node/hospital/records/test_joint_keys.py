@@ -11,7 +11,7 @@ from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, op
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.codec import encode
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import CONTENTS_BYTES_MAX, KeysRequest, OpenedRead, ReleasedKeys
+from node.hospital.records.read_messages import CONTENTS_BYTES_MAX, KeysRequest, OpenedRead, ReleasedKeys
 from node.hospital.records.uploads import About
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied
@@ -170,7 +170,7 @@ async def test_a_slow_vault_is_asked_for_several_records_at_once(ward: Ward, mon
 
 
 async def test_what_one_call_cannot_decide_is_served_by_several(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.ledger.contracts.access.PROVISIONS_PER_MEMBER_MAX", 3)
+    monkeypatch.setattr("node.ledger.contracts.access_decisions.PROVISIONS_PER_MEMBER_MAX", 3)
     accesses = ward.ask(*ward.records)
     ward.grant()
 

@@ -8,7 +8,8 @@ from caretrace.protocol.consent import EndExclusion, Exclude
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.record import RegisterRecord, RequestErasure
 from caretrace.protocol.transaction import derived_id
-from node.hospital.records.labels import LabelKeyError, tag_of
+from node.hospital.records.label_tags import tag_of
+from node.hospital.records.labels import LabelKeyError
 from node.hospital.records.uploads import About
 from node.ledger.contracts.entries import RECORDS
 from tests.support.hospitals import PIA, Hospitals, content_of

@@ -18,8 +18,9 @@ from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import PeerUnreachableError, WithheldError
 from node.hospital.people.linked_charts import OtherFiles, ProvenLink, adopt_relations
 from node.hospital.people.links import LINKS_SERVICE, LinkNotice
-from node.hospital.people.patient_index import Cause, Query
-from node.hospital.records.access import KeyRequest
+from node.hospital.people.patient_index import Cause
+from node.hospital.people.patient_search import Query
+from node.hospital.records.read_messages import KeyRequest
 from node.hospital.records.record_search import SearchRequest
 from node.hospital.records.uploads import About
 from node.ledger.network.peers import NO_SUCH_SERVICE

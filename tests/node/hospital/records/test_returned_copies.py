@@ -14,8 +14,8 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, TakeBackCopy
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import KeyRequest
 from node.hospital.records.copies import CopyError
+from node.hospital.records.read_messages import KeyRequest
 from tests.support.council import vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, change_record, erasing, whole
 from tests.support.json_views import audit, show_erasure, show_record

@@ -8,7 +8,7 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from node.config import Home
+from node.home import Home
 from node.hospital.backup.sets import restored_file
 from node.hospital.member.custodian import WithheldError
 from node.hospital.records import scrubbing

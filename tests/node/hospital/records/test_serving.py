@@ -10,7 +10,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal, WithheldError
-from node.hospital.records.access import KEY_ANSWER, KeyRequest, ReleasedKey
+from node.hospital.records.read_messages import KEY_ANSWER, KeyRequest, ReleasedKey
 from node.hospital.vault.vault import PIECE_BYTES
 from node.ledger.contracts.entries import ACCESSES
 from node.ledger.mempool import Mempool
@@ -287,7 +287,7 @@ async def test_a_node_that_lags_accuses_no_custodian(
     monkeypatch.setattr(hospitals.north.gatekeeper, "on_key_request", ahead)
 
     assert await refusal_of(hospitals.south, access) == "vault.unreachable"
-    assert "not served by the ledger" not in caplog.text
+    assert "the ledger has no such read" not in caplog.text
 
 
 async def test_a_vault_that_hangs_takes_no_thread_from_the_rest_of_the_node(

@@ -9,7 +9,8 @@ from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.record import HoldRecord, release_preimage
 from caretrace.protocol.signatures import sign
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import KeyRequest, ReleaseError
+from node.hospital.records.delayed_release import ReleaseError
+from node.hospital.records.read_messages import KeyRequest
 from node.hospital.records.uploads import About
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of
 from tests.support.live_node import all_is_done

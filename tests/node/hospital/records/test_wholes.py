@@ -137,7 +137,7 @@ async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it
     restarted = RecordLinks(east.context, east.data_keys)
     if is_disk_late:
         with monkeypatch.context() as unmounted:
-            unmounted.setattr(east.data_keys, "find_known", Mock(side_effect=DiskMissingError("not mounted")))
+            unmounted.setattr(east.data_keys, "get_value", Mock(side_effect=DiskMissingError("not mounted")))
             with pytest.raises(DiskMissingError):
                 await restarted.step()
     await restarted.step()

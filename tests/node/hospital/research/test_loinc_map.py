@@ -46,7 +46,7 @@ def test_each_form_gives_the_same_codes(content):
         ("code,loinc\nA,4548-4\nB,Apr-48\n", "row 3: 'Apr-48' is not a valid LOINC code"),
         ("code,loinc\nA,4548-4\nA,2345-7\n", "row 3: 'A' already has"),
         ("code,loinc\n,4548-4\n", "row 2 has no code"),
-        ("A,4548-4\n", "names of the columns"),
+        ("A,4548-4\n", "header row with the columns"),
         ("{", "neither CSV nor JSON"),
         ('{"resourceType": "Patient"}', "no LOINC code"),
     ],

@@ -3,7 +3,7 @@
 import pytest
 
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import CustodianUnreachableError
+from node.hospital.records.fetcher import CustodianUnreachableError
 from node.hospital.sso.access import not_served
 from node.hospital.sso.schemas import Failure
 from node.servers.api.access import reading_problem

@@ -11,7 +11,8 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from joserfc.jwk import ECKey, RSAKey
 
-from node.config import ConfigError, Home, ProgramSettings
+from node.config import ConfigError, ProgramSettings
+from node.home import Home
 from node.hospital.sso.service_clients import (
     TOKEN_S,
     TOKENS_EACH_MAX,
@@ -72,8 +73,8 @@ def test_a_program_that_proves_who_it_is_gets_a_token_for_minutes(programs: Prog
 @pytest.mark.parametrize(
     ("claims", "reason"),
     [
-        pytest.param({"iss": "stranger", "sub": "stranger"}, "registered program", id="nobody registered"),
-        pytest.param({"sub": "somebody"}, "registered program", id="for another subject"),
+        pytest.param({"iss": "stranger", "sub": "stranger"}, "gateway.programs", id="nobody registered"),
+        pytest.param({"sub": "somebody"}, "gateway.programs", id="for another subject"),
         pytest.param({"aud": "https://elsewhere.example/token"}, "aud must be", id="for another server"),
         pytest.param({"exp": 3600}, "at most 300 s", id="valid for an hour"),
         pytest.param({"exp": None}, "at most 300 s", id="valid for ever"),

@@ -162,7 +162,7 @@ def test_keys_are_not_fetched_from_an_address_that_others_could_answer_for(
 ) -> None:
     provider.answers["/.well-known/openid-configuration"] = provider.discovery() | {"jwks_uri": address}
 
-    with pytest.raises(ProviderError, match="no address with https"):
+    with pytest.raises(ProviderError, match="no https:// URL"):
         discover(provider.issuer)
 
 

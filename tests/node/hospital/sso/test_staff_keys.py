@@ -70,7 +70,7 @@ def test_one_persons_file_does_not_serve_for_another(tmp_path: Path) -> None:
     keys.open(ISSUER, "staff-ana", 0)
     (tmp_path / file_name(ISSUER, "staff-ana")).write_bytes((tmp_path / file_name(ISSUER, "staff-ito")).read_bytes())
 
-    with pytest.raises(StaffKeyError, match="sealed to another key"):
+    with pytest.raises(StaffKeyError, match="encrypted for another key"):
         keys.open(ISSUER, "staff-ana", 0)
 
 

@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from joserfc.jwk import OctKey
 
-from node.config import GatewaySettings, Home
+from node.config import GatewaySettings
+from node.home import Home
 from node.hospital.sso.presets import people_rules
 from node.hospital.sso.provider import KnownProvider, Proof, provider_of
 from node.hospital.sso.tokens import TokenError

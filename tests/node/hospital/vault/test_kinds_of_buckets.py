@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from node.config import BucketSettings, ConfigError, Home
+from node.config import BucketSettings, ConfigError
+from node.home import Home
 from node.hospital.vault import bucket as bucket_module
 from node.hospital.vault.bucket import Bucket, BucketPlace, Credentials
 from node.hospital.vault.errors import VaultKeepsError, VaultUnreachableError

@@ -132,7 +132,7 @@ def test_a_committed_write_is_not_called_failed_if_the_disk_is_full_just_afterwa
         raise OSError(errno.ENOSPC, "No space left on device")
 
     store.change({name(0): b"first"})
-    monkeypatch.setattr(RowKeys, "note_commits", full)
+    monkeypatch.setattr(RowKeys, "write_commit_count", full)
 
     store.change({name(1): b"second"})
 

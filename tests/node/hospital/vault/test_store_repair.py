@@ -134,7 +134,7 @@ def test_a_store_that_cannot_be_built_again_says_so_and_calls_nothing_absent(
 
     flip_in_index(store.place, "test-00000100")
     with monkeypatch.context() as patch:
-        patch.setattr(store_module, "rebuild", full)
+        patch.setattr(store_module, "rebuild_database", full)
         for call in (store.check_database, store.check, lambda: store.get("test-00000100"), lambda: store.get("a-00")):
             with pytest.raises(DatabaseDamagedError, match="free twice its size"):
                 call()

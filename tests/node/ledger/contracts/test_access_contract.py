@@ -7,7 +7,7 @@ from caretrace.protocol.people import EnrolPractitioner, RevokePractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.access import is_shut_by_holder
+from node.ledger.contracts.access_decisions import is_shut_by_holder
 from node.ledger.contracts.entries import ACCESSES, RECORDS, USES
 from node.ledger.contracts.policy import RecordFacts
 from tests.support.provisions import provision

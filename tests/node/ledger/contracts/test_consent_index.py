@@ -10,7 +10,7 @@ from caretrace.protocol.consent import (
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.access import standing_consents
+from node.ledger.contracts.access_decisions import standing_consents
 from node.ledger.contracts.entries import (
     CONSENTS,
     FOR_EVERYONE,

@@ -7,7 +7,7 @@ from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.consent import Grant, Period, Provision
 from caretrace.protocol.record import TAGS_MAX, RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.ledger.contracts.access import read_request, spent_consents, standing_consents
+from node.ledger.contracts.access_decisions import read_request, spent_consents, standing_consents
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Practitioner
 from node.ledger.contracts.policy import RecordFacts, decide
 from tests.support.live_node import LiveChain

@@ -19,7 +19,8 @@ from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.consent import PROVISIONS_MAX, Exclude, Grant, Revoke
 from caretrace.protocol.record import RegisterRecord, RequestErasure
 from caretrace.protocol.transaction import Transaction, derived_id
-from node.ledger.contracts.access import PROVISIONS_PER_MEMBER_MAX, served_at_once
+from node.ledger.contracts.access import served_at_once
+from node.ledger.contracts.access_decisions import PROVISIONS_PER_MEMBER_MAX
 from node.ledger.contracts.entries import ACCESSES, USES
 from node.ledger.execution.includable import select
 from tests.support.provisions import provision

@@ -20,7 +20,7 @@ from caretrace.protocol.members import (
 from node.ledger.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS
 from node.ledger.contracts.members import OBJECTION_MS, SEAT_MS, check_reopened_members
 from node.ledger.execution.includable import BlockInvalidError
-from node.runtime.status import officer_duties, vote_duties
+from node.runtime.alerts import officer_duties, vote_duties
 from tests.support.council import Council, card, organisation
 from tests.support.recoveries import new_keys, next_set
 from tests.support.small_ledger import Actor, service

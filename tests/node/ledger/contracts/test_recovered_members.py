@@ -68,11 +68,11 @@ def test_it_comes_at_once_and_holds_nothing_else(council: Council) -> None:
         "network.vote", VoteOn(bytes(32), approve=True), [of_member("north", "organisation")], "north"
     )
 
-    with pytest.raises(BlockInvalidError, match="carries a recovery out"):
+    with pytest.raises(BlockInvalidError, match="applies a recovery"):
         council.ledger.append([waiting], council.time_ms + 1)
     go_on(council)
 
-    with pytest.raises(BlockInvalidError, match="before its parent is old enough"):
+    with pytest.raises(BlockInvalidError, match="idle_block_s has not passed"):
         council.ledger.append([], council.ledger.head.header.time_ms + 1)
 
 
@@ -106,8 +106,8 @@ Change = Callable[[Reopening], Reopening]
     [
         (with_a_used_key, "cannot be used"),
         (with_a_stranger, "abbey is no member"),
-        (with_another_organisation, "another organisation key"),
-        (with_another_node_key, "another node key"),
+        (with_another_organisation, "the organisation key of"),
+        (with_another_node_key, "the node key of"),
     ],
 )
 def test_what_the_state_contradicts_is_refused(change: Change, why: str) -> None:

@@ -27,7 +27,7 @@ from caretrace.protocol.record import (
     TakeBackCopy,
 )
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
-from node.hospital.records.labels import key_numbers
+from node.hospital.records.label_rules import key_numbers
 from node.ledger.contracts.emergency import CASES, reviewers_of
 from node.ledger.contracts.entries import PEOPLE, PREDECESSORS, RECORDS, present_name
 from node.ledger.contracts.record_state import ERASURE_COUNTS

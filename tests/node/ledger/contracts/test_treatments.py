@@ -10,7 +10,7 @@ from caretrace.protocol.members import SetTreating, SetTreatmentGround
 from caretrace.protocol.record import RegisterRecord, RequestErasure, RetainRecord
 from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT, DeclareTreatment, EndTreatment
-from node.ledger.contracts.access import is_shut_by_holder
+from node.ledger.contracts.access_decisions import is_shut_by_holder
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from node.ledger.contracts.record_state import load_known
 from tests.support.council import Council

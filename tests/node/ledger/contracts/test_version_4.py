@@ -10,7 +10,7 @@ from caretrace.protocol.people import (
 )
 from caretrace.protocol.transaction import METHODS, derived_id
 from caretrace.protocol.versions import FORM
-from node.ledger.contracts.access import standing_provision_count
+from node.ledger.contracts.access_decisions import standing_provision_count
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.execution.includable import AdmissionError, BlockInvalidError, check_own_exclusion
 from tests.support.council import Council
@@ -36,11 +36,11 @@ def test_only_an_empty_block_states_version_4_and_the_next_one_may_follow_at_onc
     council.decide(upgrade.proposed_by("north"), "north", "south", "east")
     council.time_ms = upgrade.at_ms
 
-    with pytest.raises(BlockInvalidError, match="holds transactions"):
+    with pytest.raises(BlockInvalidError, match="must contain no transactions"):
         council.add_record("laboratory")
     council.order()
     council.order()
-    with pytest.raises(BlockInvalidError, match="an empty block before"):
+    with pytest.raises(BlockInvalidError, match="the block is empty"):
         council.order()
     council.add_record("laboratory")
 

@@ -5,7 +5,7 @@ import pytest
 from caretrace.protocol.access import RequestAccess, ServeAccess
 from caretrace.protocol.consent import PROVISIONS_MAX, PROVISIONS_PER_GRANTEE_MAX, ChangeCareTeam
 from caretrace.protocol.transaction import Transaction, derived_id
-from node.ledger.contracts.access import standing_provision_count
+from node.ledger.contracts.access_decisions import standing_provision_count
 from node.ledger.execution.includable import BlockInvalidError, passed_over, select
 from node.ledger.execution.quotas import PROVISIONS_PER_MEMBER_MAX
 from tests.support.provisions import provision

@@ -75,9 +75,9 @@ def test_a_header_that_does_not_follow_from_its_parent_is_invalid(field: str, va
 @pytest.mark.parametrize(
     ("field", "change", "reason"),
     [
-        ("tx_root", lambda _: bytes(32), "other transactions"),
-        ("tx_count", lambda header: header.tx_count + 1, "other transactions"),
-        ("tx_bytes", lambda header: header.tx_bytes + 1, "another size"),
+        ("tx_root", lambda _: bytes(32), "does not match the transactions"),
+        ("tx_count", lambda header: header.tx_count + 1, "does not match the transactions"),
+        ("tx_bytes", lambda header: header.tx_bytes + 1, "does not match the size"),
     ],
 )
 def test_a_header_must_state_what_the_block_holds(field: str, change: Callable[[Header], Any], reason: str) -> None:

@@ -97,9 +97,9 @@ IDS = [b"%d" % number for number in range(600)]
 @pytest.mark.parametrize(
     ("rpc", "why"),
     [
-        (rpc_pb2.RPC(publish=[message(AUTHOR, b"x", topics=("other",))]), "a topic that nobody has"),
-        (rpc_pb2.RPC(publish=[message(AUTHOR, b"x", topics=(TOPIC, TOPIC))]), "a topic that nobody has"),
-        (rpc_pb2.RPC(publish=[message(AUTHOR, b"x", topics=())]), "a topic that nobody has"),
+        (rpc_pb2.RPC(publish=[message(AUTHOR, b"x", topics=("other",))]), "an unknown topic"),
+        (rpc_pb2.RPC(publish=[message(AUTHOR, b"x", topics=(TOPIC, TOPIC))]), "an unknown topic"),
+        (rpc_pb2.RPC(publish=[message(AUTHOR, b"x", topics=())]), "an unknown topic"),
         (rpc_pb2.RPC(publish=[message(AUTHOR, bytes(256 * 1024 + 1))]), "a gossip message of 262145 bytes"),
         (rpc_pb2.RPC(publish=[message(AUTHOR, b"x", seqno=b"1")]), "malformed gossip"),
         (rpc_pb2.RPC(publish=[message(AUTHOR, b"x")] * 3_000), "too large a gossip packet"),
@@ -107,8 +107,8 @@ IDS = [b"%d" % number for number in range(600)]
         (control(iwant=[rpc_pb2.ControlIWant(messageIDs=IDS)]), "too large a gossip control message"),
         (control(ihave=[rpc_pb2.ControlIHave(topicID=TOPIC, messageIDs=IDS)]), "too large a gossip control"),
         (control(graft=[rpc_pb2.ControlGraft(topicID=TOPIC)] * 65), "too large a gossip control message"),
-        (control(graft=[rpc_pb2.ControlGraft(topicID="other")]), "control for a topic that nobody has"),
-        (control(prune=[rpc_pb2.ControlPrune(topicID="other")]), "control for a topic that nobody has"),
+        (control(graft=[rpc_pb2.ControlGraft(topicID="other")]), "control for an unknown topic"),
+        (control(prune=[rpc_pb2.ControlPrune(topicID="other")]), "control for an unknown topic"),
         (
             control(prune=[rpc_pb2.ControlPrune(topicID=TOPIC, peers=[rpc_pb2.PeerInfo(peerID=b"x")])]),
             "that this version does not use",
@@ -129,7 +129,7 @@ async def test_a_packet_larger_than_any_drops_its_sender_before_it_is_read() -> 
     async with gossiping_puppet() as (ada, _everyone, stream):
         await stream.write(b"\xff\xff\xff\x7f")
 
-        await until(lambda: ada.status("puppet").why == "dropped: announced gossip larger than any")
+        await until(lambda: ada.status("puppet").why == "dropped: announced a gossip packet above the size limit")
 
 
 async def test_a_member_that_floods_gossip_is_dropped() -> None:

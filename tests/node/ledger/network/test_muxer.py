@@ -174,12 +174,12 @@ def frame(kind: int, flags: int, stream_id: int, length: int, data: bytes = b"",
 @pytest.mark.parametrize(
     ("attack", "reason"),
     [
-        (frame(DATA, SYN, 1, 0, version=1), "a frame that Yamux does not know"),
-        (frame(GO_AWAY + 1, 0, 0, 0), "a frame that Yamux does not know"),
+        (frame(DATA, SYN, 1, 0, version=1), "a Yamux frame of an unknown version or type"),
+        (frame(GO_AWAY + 1, 0, 0, 0), "a Yamux frame of an unknown version or type"),
         (frame(DATA, SYN, 1, WINDOW_BYTES + 1), "more than its window"),
-        (frame(WINDOW_UPDATE, SYN, 2, 0), "a number that is not its own"),
-        (frame(WINDOW_UPDATE, SYN, 0, 0), "a number that is not its own"),
-        (frame(WINDOW_UPDATE, SYN, 1, 0) * 2, "a number that is not its own"),
+        (frame(WINDOW_UPDATE, SYN, 2, 0), "an invalid stream id"),
+        (frame(WINDOW_UPDATE, SYN, 0, 0), "an invalid stream id"),
+        (frame(WINDOW_UPDATE, SYN, 1, 0) * 2, "an invalid stream id"),
         (frame(DATA, SYN | FIN, 1, 0) + frame(DATA, 0, 1, 1, b"x"), "bytes on a stream that it had ended"),
         (frame(GO_AWAY, 0, 0, 0), "closed by the peer"),
         (frame(GO_AWAY, 0, 0, 1), "closed by the peer after a protocol error"),
@@ -283,7 +283,7 @@ async def test_a_peer_that_asks_and_never_reads_the_answers_is_cut_off() -> None
                 flooding.cancel_scope.cancel()
 
         assert not scope.cancelled_caught
-        assert muxer.close_reason == "asked for answers without reading them"
+        assert muxer.close_reason == "triggered control frames without reading them"
     await hostile.close()
 
 
@@ -326,5 +326,5 @@ async def test_bytes_that_were_changed_on_the_way_end_the_connection() -> None:
         with trio.fail_after(5):
             await muxer.closed.wait()
 
-        assert muxer.close_reason == "bytes were changed on the way"
+        assert muxer.close_reason == "a message failed authentication: it was changed in transit"
     await hostile.close()

@@ -139,7 +139,7 @@ async def test_a_connection_that_ends_ends_the_request_at_once() -> None:
 
     ben.network.on_request("leave", leave)
     async with running(ada, ben):
-        with trio.fail_after(2), pytest.raises(PeerUnreachableError, match="ended before the answer"):
+        with trio.fail_after(2), pytest.raises(PeerUnreachableError, match="ended before the response"):
             await ada.network.request("ben", "leave", b"", timeout_s=5)
 
 
@@ -173,8 +173,8 @@ async def test_a_request_that_is_none_drops_its_sender(request_bytes: bytes) -> 
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
-        (encode_frame(b""), "answered a request with something else"),
-        (encode_frame(b"\x07x"), "answered a request with something else"),
+        (encode_frame(b""), "sent a malformed response"),
+        (encode_frame(b"\x07x"), "sent a malformed response"),
         (encode_frame(b"\x00x") * 2, "answered one request twice"),
         (b"\xff\xff\xff\xff", "announced a message of 4294967295 bytes"),
     ],

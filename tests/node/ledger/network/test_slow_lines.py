@@ -91,7 +91,7 @@ async def test_an_answer_that_trickles_fails_at_its_timeout(autojump_clock) -> N
 
 async def test_an_answer_at_the_least_rate_still_ends_after_twelve_timeouts(autojump_clock) -> None:
     async with pair(300_000) as sites:
-        with pytest.raises(RequestTimeoutError, match="no complete answer within 36 s: the line may be too slow"):
+        with pytest.raises(RequestTimeoutError, match="no complete response within 36 s: the connection may be too slow"):
             await sites.fetch("south", "north", 4 * MIB, timeout_s=3)
 
 

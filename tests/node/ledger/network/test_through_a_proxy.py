@@ -98,7 +98,7 @@ async def test_a_port_that_the_proxy_forbids_is_named_and_not_reached_without_it
 
 async def test_a_proxy_that_is_down_is_not_taken_for_the_member() -> None:
     async with south_behind(Proxy("127.0.0.1", free_port()), *members("north")) as south:
-        assert await why_not(south) == "the proxy is not reached: connection refused"
+        assert await why_not(south) == "cannot reach the proxy: connection refused"
 
 
 def test_a_password_file_that_others_can_read_or_that_is_missing_is_named(tmp_path: Path) -> None:

@@ -109,7 +109,7 @@ async def test_bodies_that_nobody_has_are_said_to_be_missing(genesis: Genesis, m
     async with east.run(), west.run():
         await until(lambda: any(peer.connected for peer in west.network.statuses()))
 
-        with pytest.raises(BodiesError, match="no member gave"):
+        with pytest.raises(BodiesError, match="no peer sent"):
             await west.bodies.fetch((bytes(32),), {}, ["east"])
 
 

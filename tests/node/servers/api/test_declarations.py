@@ -16,7 +16,7 @@ def test_a_node_refuses_a_part_with_a_router_of_its_own(monkeypatch: pytest.Monk
         def __init__(self, _: object) -> None:
             self.router = APIRouter()
 
-    monkeypatch.setattr(app, "PARTS", (Undeclared,))
+    monkeypatch.setattr(app, "ROUTE_GROUPS", (Undeclared,))
 
     with pytest.raises(DeclarationError, match="Undeclared must declare"):
         app.create_app(MagicMock())

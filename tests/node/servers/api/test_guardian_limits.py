@@ -17,9 +17,9 @@ from caretrace.protocol.people import AppointGuardian
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import WithheldError
-from node.hospital.records.access import KeyRequest
 from node.hospital.records.classification import filed_by
 from node.hospital.records.guardian_limits import age_on
+from node.hospital.records.read_messages import KeyRequest
 from node.hospital.records.uploads import About
 from tests.node.servers.api.test_unclaimed_files_api import BEN, Town
 from tests.support.hospitals import content_of

@@ -125,7 +125,7 @@ async def test_a_patient_signs_in_although_the_use_cannot_be_noted(
 ) -> None:
     await hospitals.connect()
     await hospitals.keep(box("sheet"))
-    monkeypatch.setattr(key_backups.KeyBoxStore, "note_use", Mock(side_effect=VaultFullError("the disk is full")))
+    monkeypatch.setattr(key_backups.KeyBoxStore, "record_use", Mock(side_effect=VaultFullError("the disk is full")))
 
     assert await hospitals.north.find(place("sheet")) == b"sheet"
     assert "were not noted: the disk is full" in caplog.text
@@ -327,7 +327,7 @@ async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_wa
             newcomers.on_block(CommittedBlock(chain.kept.head.header, [choice], outcomes))
         elif is_disk_late:
             find = Mock(wraps=east.data_keys.find_known, side_effect=chained([DiskMissingError()], repeat(DEFAULT)))
-            monkeypatch.setattr(east.data_keys, "find_known", find)
+            monkeypatch.setattr(east.data_keys, "get_value", find)
             monkeypatch.setattr(newcomers, "retry_s", 0)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(newcomers.run)

@@ -217,7 +217,7 @@ async def test_records_entered_in_error_or_of_another_patient_are_named(
 async def test_pages_name_each_record_once_and_damaged_ones_too(
     north: MemberNode, client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.servers.api.record.PAGE_RECORDS", 3)
+    monkeypatch.setattr("node.servers.api.record_review.PAGE_RECORDS", 3)
     records = [await stored(north, PCR | {"id": f"o-{number}"}, "document") for number in range(7)]
     change_record(north, next(north.data_keys.records()))
 

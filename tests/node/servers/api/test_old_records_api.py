@@ -74,7 +74,7 @@ async def reviewed(play: Play, *options: str) -> list[tuple[str, str, str | None
     "content", [potassium(8, 7.9, id="k1"), potassium(8, 7.9), b"%PDF-1.7 letter", bytes(2 << 20)], ids=range(4)
 )
 async def test_an_old_record_is_recognised(play: Play, content: Json | bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.hospital.records.filing_plan.SMALL_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("node.hospital.records.fact_store.SMALL_BYTES_MAX", 1 << 20)
     record = await old(play, content)
 
     again = await deliver(play, content)

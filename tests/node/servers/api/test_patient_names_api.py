@@ -17,7 +17,7 @@ from caretrace.protocol.people import EnrolPractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics, birth_dates, demographics_of, distance
-from node.hospital.people.patient_index import NUMBERS_PER_HOUR, Query, SearchError
+from node.hospital.people.patient_search import NUMBERS_PER_HOUR, Query, SearchError
 from node.servers.api.record import SUMMARY_COUNTS
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision

@@ -202,7 +202,7 @@ async def test_a_custodian_that_does_not_answer_is_503_with_since_when(
         answer = await client.post(f"/v1/accesses/{access}/key")
 
     assert (answer.status_code, answer.json()["code"]) == (503, "custodian.unreachable")
-    assert "north does not answer: connection refused; so since 20" in answer.json()["detail"]
+    assert "north does not answer: connection refused; unreachable since 20" in answer.json()["detail"]
     assert "retry-after" in answer.headers
 
 

@@ -8,7 +8,7 @@ import pytest
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.record import release_preimage
 from caretrace.protocol.signatures import sign
-from node.hospital.records import access
+from node.hospital.records import delayed_release
 from node.hospital.records.uploads import About
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -21,7 +21,7 @@ PIA, CARA = Actor("pia"), Actor("cara")
 async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_record_still_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(access, "RELEASE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(delayed_release, "RELEASE_TIMEOUT_S", 0.2)
     chain = LiveChain(tmp_path, version=1)  # Since then, releases are on the ledger.
     north = MemberNode("north", tmp_path / "north", chain)
     chain.register(PIA)

@@ -16,12 +16,12 @@ from caretrace.keys.encryption import decrypt_stream, sealed_size_bytes
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.record import REGISTERED_MAX
 from node.formats.analysis.identity_keys import RECORD_URN
-from node.hospital.records import filing
-from node.hospital.records.filing import PatientTurns
+from node.hospital.records import filing, ingest_request
 from node.hospital.records.filing_plan import FilingError
+from node.hospital.records.ingest_request import PatientTurns
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.execution.includable import Rejection
-from node.servers.api.record import answer_filing_error
+from node.servers.api.record_ingest import answer_filing_error
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.provisions import provision
 from tests.support.served import operating, services_of
@@ -294,7 +294,7 @@ async def test_what_several_clients_add_at_the_same_moment_is_added_once(
 
 
 async def test_a_record_does_not_wait_forever_for_others_of_its_patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(filing, "TURN_WAIT_S", 0.2)
+    monkeypatch.setattr(ingest_request, "TURN_WAIT_S", 0.2)
     turns = PatientTurns()
 
     async with turns.wait(b"pia"), turns.wait(b"pat"), trio.open_nursery() as nursery:

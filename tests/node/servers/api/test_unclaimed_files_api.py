@@ -19,9 +19,9 @@ from caretrace.protocol.people import AppointGuardian, FinishRecovery
 from caretrace.protocol.transaction import derived_id, encode_body, encode_envelope, sign_body
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import WithheldError
-from node.hospital.people.patient_index import Query
+from node.hospital.people.patient_search import Query
 from node.hospital.people.unclaimed import CHECK_LASTS_MS, RegistrationError
-from node.hospital.records.access import KeyRequest
+from node.hospital.records.read_messages import KeyRequest
 from node.hospital.records.uploads import About
 from node.ledger.contracts.signers import is_unclaimed
 from tests.support.hospitals import content_of

@@ -96,6 +96,7 @@ async def test_atna_messages_of_known_clients_are_stored_also_after_an_outage(
         (folder / name).mkdir()
     emr, printer = (make_certificate(folder / name, f"{name}.example") for name in ("emr", "printer"))
     forged = make_certificate(folder / "forged", "emr.example")
+    mrns = [f"{MRN}|{n}" for n in range(6)]
     services = services_of(north, chain, log_sources={"emr": LogSource(client="EMR.example", system=MRN)})
     monkeypatch.setattr(atna, "RETRY_S", 0.01)
 
@@ -107,12 +108,12 @@ async def test_atna_messages_of_known_clients_are_stored_also_after_an_outage(
     with closing(Spool(folder / "atna.db")) as spool:
         async with letting_logins_in(services, provider, folder), listening(folder, spool, [emr]) as send:
             await send(framed(b"<13>no audit") + framed(openemr_message("4", EARLIER)), emr)
-            await until(lambda: len(north.own_log.lines_by("nils").lines) > 1 and len(spool.clients()) == 1)
+            await until(lambda: len(north.own_log.lines_of(mrns).lines) > 1 and len(spool.clients()) == 1)
         waiting = spool.clients()
         spool.add("printer.example", [openemr_message("5", EARLIER)])
         assert [b"AuditMessage" in path.read_bytes() for path in sorted(folder.glob("atna.db*"))] == [False] * 3
 
-    assert sorted(each.patient for each in north.own_log.lines_by("nils").lines) == [f"{MRN}|3", f"{MRN}|4"]
+    assert sorted(each.patient for each in north.own_log.lines_of(mrns).lines) == [f"{MRN}|3", f"{MRN}|4"]
     assert (waiting, [(each.name, each.refused) for each in north.own_log.sources()]) == (
         ["printer.example"],
         [("emr", 1)],

@@ -18,7 +18,7 @@ from node.hospital.member.batching import all_at_once, both
 from node.hospital.member.custodian import PeerUnreachableError, WithheldError
 from node.hospital.people.patient_index import Cause
 from node.hospital.records import access as custody
-from node.hospital.records import filing, filing_plan, identity_index
+from node.hospital.records import fact_store, fetcher, identity_index, ingest_request, read_messages
 from node.hospital.records.held_records import transactions_at
 from node.hospital.records.uploads import About
 from node.hospital.sso.confirmations import OwedConfirmations
@@ -211,7 +211,7 @@ async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is
     get, height = await login(south), chain.kept.head.height
 
     async def unreachable(*_: object, **__: object) -> None:
-        raise custody.CustodianUnreachableError("north", 0, "the line is down")
+        raise fetcher.CustodianUnreachableError("north", 0, "the line is down")
 
     with monkeypatch.context() as patch:
         patch.setattr(nodes["south"].reader, "fetch_keys", unreachable)
@@ -241,9 +241,9 @@ async def test_a_custodian_submits_nothing_for_a_wrong_announcement(north, chain
     }.get(fault, right)
     height = chain.kept.head.height
 
-    await gatekeeper.serve_with_request("east" if fault == "member" else "south", custody.AnnouncedRead(wrong, height))
+    await gatekeeper.serve_with_request("east" if fault == "member" else "south", read_messages.AnnouncedRead(wrong, height))
     after_wrong = blocks_after(chain, height)
-    await gatekeeper.serve_with_request("south", custody.AnnouncedRead(right, height))
+    await gatekeeper.serve_with_request("south", read_messages.AnnouncedRead(right, height))
 
     assert (after_wrong, blocks_after(chain, height)) == ([], [["access.request/2", "access.served"]])
 
@@ -261,7 +261,7 @@ async def test_many_readers_share_requests_and_blocks(
     request = DirectPeers.request
 
     async def of_older(self, member, service, *rest):
-        if service == custody.GROUP_SERVICE.name:
+        if service == read_messages.GROUP_SERVICE.name:
             raise PeerUnreachableError("no such service")
         return await request(self, member, service, *rest)
 
@@ -275,8 +275,8 @@ async def test_many_readers_share_requests_and_blocks(
             nursery.start_soon(fetch, access)
 
     assert found == {access: [(access, True)] for access in accesses}
-    asked = counts[custody.KEYS_SERVICE.name] + counts[custody.GROUP_SERVICE.name]
-    assert asked <= custody.GROUPS_AT_ONCE + 1 if takes_groups else asked == len(accesses)
+    asked = counts[read_messages.KEYS_SERVICE.name] + counts[read_messages.GROUP_SERVICE.name]
+    assert asked <= fetcher.GROUPS_AT_ONCE + 1 if takes_groups else asked == len(accesses)
 
 
 async def test_the_confirmations_of_many_reads_share_one_block(owed, north, south, chain) -> None:
@@ -497,7 +497,7 @@ async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_k
     height = chain.kept.head.height
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(gatekeeper.serve_with_request, "south", custody.AnnouncedRead(request.envelope, height))
+        nursery.start_soon(gatekeeper.serve_with_request, "south", read_messages.AnnouncedRead(request.envelope, height))
         await until(lambda: gatekeeper._opened_early)
         chain.order(request)
     announced = blocks_after(chain, height)
@@ -516,7 +516,7 @@ async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_
     request, height = await request_of_ben(north, chain, 2), chain.kept.head.height
 
     async def blocks_if_announced_by(member: str) -> int:
-        await nodes["north"].gatekeeper.serve_with_request(member, custody.AnnouncedRead(request.envelope, height))
+        await nodes["north"].gatekeeper.serve_with_request(member, read_messages.AnnouncedRead(request.envelope, height))
         return chain.kept.head.height - height
 
     assert await blocks_if_announced_by("south") == 0
@@ -525,7 +525,7 @@ async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_
 
 
 async def test_keys_that_were_sealed_during_a_block_stay_here_if_it_has_a_revocation(north, chain, nodes) -> None:
-    request = await request_of_ben(north, chain, count := custody.GROUPED_READS_MAX + 1)
+    request = await request_of_ben(north, chain, count := read_messages.GROUPED_READS_MAX + 1)
     chain.order(request)
     accesses, chain.is_holding = [derived_id(request.id, n) for n in range(count)], True
 
@@ -572,7 +572,7 @@ async def test_records_that_wait_together_share_a_transaction_of_the_store_witho
 
         about = About(patient=PIA.key, categories=("document",))
         try:
-            made = await deposits.take(filing._pieces_of(b"a letter"), about, keep=keep, gather=gather)
+            made = await deposits.take(ingest_request.as_chunks(b"a letter"), about, keep=keep, gather=gather)
         except DataKeyDamagedError as error:
             return str(error)
         return b"".join(nodes["north"].held.content(made.record, RECORDS.get(chain.kept.state, made.record))).decode()
@@ -664,7 +664,7 @@ async def test_a_node_that_knows_no_stamps_gets_the_post_again(north, monkeypatc
 
 
 async def test_filing_opens_no_more_seals_for_a_long_file(north, counts, monkeypatch) -> None:
-    monkeypatch.setattr(filing_plan, "PATIENTS_MAX", 0)
+    monkeypatch.setattr(fact_store, "PATIENTS_MAX", 0)
     monkeypatch.setattr(identity_index, "UNSAVED_MAX", 1)
     patient, seals = await north.create_patient("N-1"), []
     for numbers in (range(10), range(20, 110)):

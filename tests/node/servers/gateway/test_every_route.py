@@ -475,18 +475,18 @@ async def test_no_token_gets_planted_data_from_the_gateway_without_its_right_and
     ("broken", "caller", "fault"),
     [
         (
-            "node.servers.api.staff_access_events.OfficeLooks.note",
+            "node.servers.api.staff_access_events.StaffAccessLogger.log_access",
             "desk",
             "POST /v1/patient-names: leaves no line in the patient's",
         ),
         ("node.hospital.sso.people.People.require_not_revoked", "revoked nurse", "GET /v1/patient-numbers: reveals"),
         (
-            "node.servers.token_socket.authentication.TokenEntrance._require_permitted",
+            "node.servers.token_socket.authentication.TokenAuthenticator._require_permitted",
             "clerk's app",
             "POST /v1/patient-names: is not refused",
         ),
         (
-            "node.hospital.people.patient_index.PatientSearch._note",
+            "node.hospital.people.patient_search.PatientSearch._note",
             "physician",
             "POST /v1/patient-names/find: leaves no note",
         ),

@@ -117,4 +117,4 @@ async def test_a_patient_whose_numbers_identify_nobody_is_not_created(
         LABORATORY, "POST", "/Patient", 422, json={"resourceType": "Patient", "identifier": [POLICY, DID]}
     )
 
-    assert "identify nobody" in refused["issue"][0]["diagnostics"]
+    assert "identifiers as MRNs" in refused["issue"][0]["diagnostics"]

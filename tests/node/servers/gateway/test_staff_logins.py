@@ -15,8 +15,9 @@ from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.emergency import ReviewCase
 from caretrace.protocol.people import AppointGuardian, EnrolPractitioner, FinishRecovery, RevokePractitioner
 from caretrace.protocol.transaction import encode_envelope
-from node.config import ConfigError, Home, load_config
+from node.config import ConfigError
 from node.formats.fhir.patient_matching import Demographics
+from node.home import Home, load_config
 from node.hospital.access_log.login_journal import find_proof, signatures_since
 from node.metrics import Metrics
 from node.servers.gateway.staff_pages import StaffPages

@@ -11,8 +11,8 @@ from starlette.responses import Response
 
 from caretrace.keys.encryption import BlobError, BlobSealer
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.filing import _pieces_of
 from node.hospital.records.held_records import transactions_at
+from node.hospital.records.ingest_request import as_chunks
 from node.hospital.records.uploads import About
 from node.servers.api.responses import ProblemError
 from node.servers.gateway import large_records
@@ -68,7 +68,7 @@ def store(nodes, chain):
     chain.grant(PIA, provision(members=("south",), purposes=("TREAT",)))
 
     async def add(content: bytes, category: str = "document") -> str:
-        made = await nodes["north"].deposits.take(_pieces_of(content), About(patient=PIA.key, categories=(category,)))
+        made = await nodes["north"].deposits.take(as_chunks(content), About(patient=PIA.key, categories=(category,)))
         return IdKind.RECORD.id(made.record)
 
     return add

@@ -74,7 +74,7 @@ def stale(patch: pytest.MonkeyPatch) -> None:
 @_bug
 def second_file(patch: pytest.MonkeyPatch) -> None:
     """Exclusions do not apply to the same person's other files."""
-    patch.setattr(OtherFiles, "of", lambda *_: PersonsFiles())
+    patch.setattr(OtherFiles, "related_charts", lambda *_: PersonsFiles())
 
 
 @_bug
@@ -87,7 +87,7 @@ def wrong_claim(patch: pytest.MonkeyPatch) -> None:
 @_bug
 def objection(patch: pytest.MonkeyPatch) -> None:
     """A claim ends an objection."""
-    patch.setattr(unclaimed, "began_without_key", is_unclaimed)
+    patch.setattr(unclaimed, "was_registered_without_key", is_unclaimed)
 
 
 @_bug

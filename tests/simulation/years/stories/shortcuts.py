@@ -20,7 +20,7 @@ from caretrace.client import http
 from caretrace.keys import encryption
 from caretrace.keys.did import encode_did
 from caretrace.protocol import genesis
-from node.hospital.people import patient_index
+from node.hospital.people import demographics_store
 from node.hospital.records import held_records
 from node.hospital.vault import store
 from node.ledger.replication import driver
@@ -132,4 +132,4 @@ def _remember_rows(patch: pytest.MonkeyPatch) -> None:
 
 def _skip_days_without_births(patch: pytest.MonkeyPatch) -> None:
     """A successor finds its predecessor's patients by looking up each day of more than a century."""
-    patch.setattr(patient_index, "_birth_dates", lambda _: BIRTH_DATES)
+    patch.setattr(demographics_store, "_birth_dates", lambda _: BIRTH_DATES)

@@ -13,7 +13,7 @@ from caretrace.protocol.members import AssignPrefix
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.workers import CommittedBlock
-from node.hospital.supply_chain.epcis.comparison import named
+from node.hospital.supply_chain.epcis.parsing import named
 from node.hospital.supply_chain.stock import Pack
 from node.ledger.execution.transition import trail_of
 from storage.snapshot import add_below, check_past_block
@@ -423,7 +423,7 @@ async def has_cases(partners: Partners, count: int) -> None:
 def test_packs_made_from_recalled_ones_are_put_aside_although_the_ledger_refuses_the_first_call(
     partners: Partners, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.hospital.supply_chain.epcis.operations.AGAIN_S", 0)
+    monkeypatch.setattr("node.hospital.supply_chain.epcis.transformations.AGAIN_S", 0)
     chain = partners.chain
     both = {"inputEPCList": units(range(6, 8)), "outputEPCList": [f"{SOUTHS}.0006", f"{SOUTHS}.0007"]}
 
